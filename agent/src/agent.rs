@@ -12,8 +12,10 @@ use kijabi_base::tasks::{self, Shutdown};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::api::Kube;
+use crate::balancers::Balancers;
 use crate::containerd::{self, Paths, network};
 use crate::events::Recorder;
+use crate::eviction::{self, Orders};
 use crate::image::{import, pause};
 use crate::limits::PULLS_MAX;
 use crate::names::Sockets;
@@ -21,13 +23,16 @@ use crate::node::Heartbeat;
 use crate::node::machine::{self, Machine};
 use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
+use crate::policies::Isolation;
 use crate::proxy::Proxy;
 use crate::routes::Routes;
 use crate::runtime::Runtime;
 use crate::runtime::cri::Cri;
 use crate::server::{Bound, rotate_logs};
 use crate::services::Directory;
+use crate::stats::Stats;
 use crate::volume::Volumes;
+use crate::volume::folders::Folders;
 use crate::{Config, Error};
 
 /// How often our containerd is looked at.
@@ -70,7 +75,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         let serving = server.serve(shared.clone(), shutdown.clone());
         tasks::spawn("node-server", serving);
     }
-    tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
+    keep_room(&shared, &paths, &shutdown);
+    follow_volumes(&config, &shared, &paths, &shutdown);
     let own_runtime = config.runtime_endpoint.is_none();
     if own_runtime {
         tasks::spawn("containerd-watch", watch_runtime(paths.clone(), shutdown.clone()));
@@ -90,6 +96,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
             tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
         }
     }
+    guard_network(&config, &paths, &shared, &directory, &shutdown);
     let names = names(&config, &paths, &directory, &shutdown);
     let proxy = Proxy {
         node: config.node_name.clone(),
@@ -108,6 +115,39 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     crate::pod::run(shared, shutdown).await;
     let _ = heart.await;
     Ok(())
+}
+
+/// Follows the CSI drivers of this node and its own folders for volumes.
+fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
+    if let Some(volumes) = &shared.volumes {
+        let registry = volumes.follow_drivers(Some(config.client.clone()), shutdown.clone());
+        tasks::spawn("csi-drivers", registry);
+    }
+    let folders = Folders::new(paths.volumes.clone(), &config.node_name);
+    tasks::spawn("local-volumes", folders.run(config.client.clone(), shutdown.clone()));
+}
+
+/// Keeps pods from filling the node up.
+fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
+    tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
+    let evicting = eviction::run(shared.clone(), paths.data.clone(), shutdown.clone());
+    tasks::spawn("eviction", evicting);
+}
+
+/// Starts what keeps connections from pods, and what lets them in from outside, where the network is ours.
+fn guard_network(
+    config: &Config,
+    paths: &Paths,
+    shared: &Shared,
+    directory: &Directory,
+    shutdown: &Shutdown,
+) {
+    let Some(isolation) = shared.isolation.clone() else { return };
+    let running = isolation.run(config.client.clone(), shutdown.clone());
+    tasks::spawn("network-policies", running);
+    let (node, device) = (config.node_name.clone(), paths.balancers());
+    let balancers = Balancers { node, device, directory: directory.clone() };
+    tasks::spawn("load-balancers", balancers.run(shutdown.clone()));
 }
 
 /// Starts the server for the cluster's names: the service address at which it is known, and its port.
@@ -157,9 +197,12 @@ fn shared(
             cluster_domain: config.cluster_domain.clone(),
             cgroup: paths.cgroup(),
         },
-        volumes: Some(Volumes::new(paths)),
+        volumes: Some(Volumes::new(paths, &facts.name, config.kubelet_dir.clone())),
         pulls: Semaphore::new(PULLS_MAX),
         known: Known::default(),
+        stats: Stats::default(),
+        orders: Orders::default(),
+        isolation: config.runtime_endpoint.is_none().then(|| Isolation::new(&facts.name, paths)),
     })
 }
 

@@ -9,8 +9,11 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
-use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Event, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+};
 use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::Cache;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::runtime::watcher;
@@ -83,6 +86,14 @@ pub trait ObjectSource: Send + Sync + 'static {
     async fn config_map(&self, ns: &str, name: &str) -> Result<Option<ConfigMap>, ApiError>;
     /// A Secret.
     async fn secret(&self, ns: &str, name: &str) -> Result<Option<Secret>, ApiError>;
+    /// A PersistentVolumeClaim.
+    async fn claim(&self, ns: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiError>;
+    /// A PersistentVolume.
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiError>;
+    /// What a CSI driver says of itself.
+    async fn csi_driver(&self, name: &str) -> Result<Option<CSIDriver>, ApiError>;
+    /// A VolumeAttachment.
+    async fn attachment(&self, name: &str) -> Result<Option<VolumeAttachment>, ApiError>;
     /// A ConfigMap and its changes.
     fn watch_config_map(&self, ns: &str, name: &str) -> ObjectChanges<ConfigMap>;
     /// A Secret and its changes.
@@ -171,6 +182,22 @@ impl ObjectSource for Kube {
 
     async fn secret(&self, ns: &str, name: &str) -> Result<Option<Secret>, ApiError> {
         Ok(Api::<Secret>::namespaced(self.client.clone(), ns).get_opt(name).await?)
+    }
+
+    async fn claim(&self, ns: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiError> {
+        Ok(Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), ns).get_opt(name).await?)
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiError> {
+        Ok(Api::<PersistentVolume>::all(self.client.clone()).get_opt(name).await?)
+    }
+
+    async fn csi_driver(&self, name: &str) -> Result<Option<CSIDriver>, ApiError> {
+        Ok(Api::<CSIDriver>::all(self.client.clone()).get_opt(name).await?)
+    }
+
+    async fn attachment(&self, name: &str) -> Result<Option<VolumeAttachment>, ApiError> {
+        Ok(Api::<VolumeAttachment>::all(self.client.clone()).get_opt(name).await?)
     }
 
     fn watch_config_map(&self, ns: &str, name: &str) -> ObjectChanges<ConfigMap> {

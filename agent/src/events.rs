@@ -55,10 +55,18 @@ impl Recorder {
         reason: &str,
         message: impl Into<String>,
     ) {
-        let is_init = pod.spec.as_ref().is_some_and(|spec| {
-            spec.init_containers.iter().flatten().any(|it| it.name == container)
-        });
-        let list = if is_init { "initContainers" } else { "containers" };
+        let spec = pod.spec.as_ref();
+        let is_init = spec
+            .and_then(|spec| spec.init_containers.as_ref())
+            .is_some_and(|all| all.iter().any(|it| it.name == container));
+        let is_ephemeral = spec
+            .and_then(|spec| spec.ephemeral_containers.as_ref())
+            .is_some_and(|all| all.iter().any(|it| it.name == container));
+        let list = match (is_init, is_ephemeral) {
+            (true, _) => "initContainers",
+            (_, true) => "ephemeralContainers",
+            _ => "containers",
+        };
         let path = format!("spec.{list}{{{container}}}");
         self.record(pod, Some(path), kind, reason, message.into());
     }

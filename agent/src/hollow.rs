@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use crate::Error;
 use crate::api::Kube;
 use crate::events::Recorder;
+use crate::eviction::Orders;
 use crate::limits::{PODS_MAX, PULLS_MAX};
 use crate::node::Heartbeat;
 use crate::node::machine::Machine;
@@ -24,6 +25,7 @@ use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
 use crate::runtime::memory::{Addresses, Memory};
 use crate::runtime::{Runtime, Version};
+use crate::stats::Stats;
 
 /// Most simulated nodes in one process.
 pub const NODES_MAX: u32 = 10_000;
@@ -120,6 +122,9 @@ async fn node(
         volumes: None,
         pulls: Semaphore::new(PULLS_MAX),
         known: Known::default(),
+        stats: Stats::default(),
+        orders: Orders::default(),
+        isolation: None,
     });
     let heartbeat = Heartbeat { client: config.client.clone(), facts, runtime, data: None };
     tokio::select! {

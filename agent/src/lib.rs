@@ -6,22 +6,27 @@
 //! start; only [`teardown`] removes them.
 
 pub mod api;
+mod balancers;
 mod command;
 pub mod containerd;
+mod csi;
 mod error;
 pub mod events;
+pub mod eviction;
 pub mod hollow;
 pub mod image;
 pub mod limits;
 mod names;
 pub mod node;
 pub mod pod;
+pub mod policies;
 mod proxy;
 pub mod quantity;
 mod routes;
 pub mod runtime;
 pub mod server;
 mod services;
+pub mod stats;
 mod time;
 pub mod volume;
 
@@ -49,6 +54,8 @@ pub struct Config {
     pub client: kube::Client,
     /// The agent's own folder: containerd, pod volumes, logs. [`teardown`] removes it.
     pub data_dir: PathBuf,
+    /// Where CSI drivers look for this node's registry and volumes (the kubelet's `--root-dir`).
+    pub kubelet_dir: PathBuf,
     /// An existing CRI socket; without it the agent runs its own containerd under `data_dir`.
     pub runtime_endpoint: Option<PathBuf>,
     /// This node's pod range. Without it the agent waits for `spec.podCIDR` of its Node.
@@ -92,6 +99,7 @@ impl Config {
             node_name: node_name.into(),
             client,
             data_dir,
+            kubelet_dir: PathBuf::from("/var/lib/kubelet"),
             runtime_endpoint: None,
             pod_cidr: None,
             cluster_cidr: None,

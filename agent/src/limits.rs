@@ -64,6 +64,16 @@ pub const NAMES_CACHED_MAX: usize = 8_192;
 pub const NAMES_CACHED_BYTES: usize = 2_048;
 /// Longest time for which one is kept (CoreDNS' in a cluster of kubeadm).
 pub const NAMES_CACHED_SECONDS: u32 = 30;
+/// CSI drivers of a node.
+pub const CSI_DRIVERS_MAX: usize = 100;
+/// Time for one call to a CSI driver (the kubelet's).
+pub const CSI_CALL_MAX: Duration = Duration::from_secs(120);
+/// Time for a volume to be attached to the node (the kubelet's).
+pub const ATTACH_MAX: Duration = Duration::from_secs(10);
+/// Levels of folders in a volume that is given to a pod's group.
+pub const VOLUME_DEPTH_MAX: usize = 512;
+/// Files of one volume that are counted to find out how much it holds; the others are not.
+pub const DISK_ENTRIES_MAX: u64 = 2_000_000;
 /// Parts of a subPath.
 pub const SUB_PATH_PARTS_MAX: usize = 64;
 /// Time for containerd to answer on its socket after a start.
@@ -72,3 +82,5 @@ pub const CONTAINERD_START_MAX: Duration = Duration::from_secs(30);
 pub const RUNTIME_CALL_MAX: Duration = Duration::from_secs(120);
 /// Time for one image pull.
 pub const PULL_MAX: Duration = Duration::from_secs(900);
+/// Bytes of the runtime's refusal to serve a conversation that are passed on.
+pub const STREAM_REFUSAL_BYTES_MAX: usize = 64 * 1024;

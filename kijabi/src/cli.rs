@@ -4,6 +4,8 @@
 //! with them. A newcomer's trap: flag names follow the Kubernetes component of the same role where
 //! it has one (`--secure-port`, `--advertise-address`, `--etcd-servers`, …).
 
+mod security;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +14,9 @@ use clap::{Args, Parser, Subcommand};
 use k8s_openapi::jiff::{self, SignedDuration};
 
 use crate::backup::flags as backup;
+use crate::ingress::IngressPorts;
 use crate::machine::flags as machine;
+pub(crate) use security::SecurityFlags;
 
 /// A cluster control plane: an etcd v3 store, a Kubernetes control plane on it, and node agents.
 #[derive(Debug, Parser)]
@@ -54,6 +58,8 @@ pub(crate) enum Command {
     Scheduler(Scheduler),
     /// Run the controllers.
     ControllerManager(ControllerManager),
+    /// Run the ingress controller.
+    Ingress(Ingress),
     /// Run a node agent, or many simulated ones.
     Agent(Box<Agent>),
     /// Make load on an etcd endpoint and measure it.
@@ -110,6 +116,8 @@ pub(crate) struct ApiFlags {
     /// Answer unauthenticated requests as system:anonymous (403) instead of 401.
     #[arg(long)]
     pub(crate) anonymous_auth: bool,
+    #[command(flatten)]
+    pub(crate) security: SecurityFlags,
 }
 
 impl ApiFlags {
@@ -119,14 +127,14 @@ impl ApiFlags {
             .service_cluster_ip_range
             .parse()
             .map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))?;
-        Ok(kijabi_apiserver::Config {
+        Ok(self.security.apply(kijabi_apiserver::Config {
             listen: (self.bind_address, self.secure_port).into(),
             advertise_address: self.advertise_address,
             service_cidr,
             anonymous_auth: self.anonymous_auth,
             hostname: crate::component::host_name(),
             ..kijabi_apiserver::Config::default()
-        })
+        }))
     }
 }
 
@@ -148,6 +156,9 @@ pub(crate) struct Up {
     /// Range of all pods' addresses.
     #[arg(long, default_value = "172.16.0.0/16")]
     pub(crate) cluster_cidr: String,
+    /// Ports at which Ingresses are served, once there are any, or `none`.
+    #[arg(long, default_value_t)]
+    pub(crate) ingress_ports: IngressPorts,
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
@@ -228,6 +239,19 @@ pub(crate) struct Scheduler {
     /// How to reach the API server, and as whom.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Ingress {
+    /// How to reach the API server, and as whom.
+    #[arg(long)]
+    pub(crate) kubeconfig: PathBuf,
+    /// This machine's address, which Ingresses show.
+    #[arg(long)]
+    pub(crate) address: IpAddr,
+    /// Ports at which Ingresses are served, once there are any.
+    #[arg(long = "ingress-ports", default_value_t)]
+    pub(crate) ports: IngressPorts,
 }
 
 #[derive(Args, Debug)]

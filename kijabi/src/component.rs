@@ -33,6 +33,7 @@ where
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .on_thread_park(kijabi_allocator::give_back)
         .build()
         .context("cannot start the async runtime")?;
     let result = runtime.block_on(async {

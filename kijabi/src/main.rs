@@ -10,6 +10,7 @@ mod component;
 mod container_image;
 mod demo;
 mod down;
+mod ingress;
 mod logging;
 mod machine;
 mod manual;
@@ -25,7 +26,7 @@ use clap::Parser as _;
 
 /// A third of the CPU of a write went into the C library's allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: kijabi_allocator::MiMalloc = kijabi_allocator::MiMalloc;
 
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();

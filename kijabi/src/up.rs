@@ -31,6 +31,8 @@ pub(crate) const AGENT_FOLDER: &str = "agent";
 pub(crate) const STORE_FOLDER: &str = "store";
 /// The folder of certificates and keys in the cluster's folder.
 pub(crate) const PKI_FOLDER: &str = "pki";
+/// Who the ingress controller is.
+pub(crate) const INGRESS_USER: &str = "system:kijabi-ingress";
 /// Names the running process.
 pub(crate) const PID_FILE: &str = "kijabi.pid";
 /// How long the certificates last that the controllers sign.
@@ -187,6 +189,18 @@ async fn start_clients(
         roles,
         "the controllers",
         async move { Ok(kijabi_controllers::run(options, stop).await?) },
+    );
+
+    let options = kijabi_ingress::Options {
+        client: component::client(&pki.component_kubeconfig(INGRESS_USER, None)?).await?,
+        address: args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+        ports: (args.ingress_ports.0, args.ingress_ports.1),
+    };
+    let stop = shutdown.clone();
+    role(
+        roles,
+        "the ingress controller",
+        async move { Ok(kijabi_ingress::run(options, stop).await?) },
     );
 
     let stop = shutdown.clone();

@@ -63,6 +63,12 @@ impl Lab {
         process::run(&mut self.command(&[&["exec", machine], command].concat()))
     }
 
+    /// Runs a command beside the machines, on their network.
+    pub fn run_outside(&self, command: &[&str]) -> Output {
+        let network = format!("{}-lan", self.name);
+        process::run(Command::new("ip").args(["netns", "exec", &network]).args(command))
+    }
+
     /// Runs kubectl on a machine, whose own kubeconfig names `server`; arguments split at blanks.
     pub fn kubectl(&self, machine: &str, arguments: &str) -> Result<String, String> {
         let program = kubectl::program("1.36").display().to_string();

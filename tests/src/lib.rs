@@ -17,3 +17,4 @@ pub mod load;
 pub mod poll;
 pub mod process;
 pub mod registry;
+pub mod s3;

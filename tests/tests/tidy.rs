@@ -112,6 +112,10 @@ fn crates_use_only_what_they_may() {
             "controlplane/scheduler",
             vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
         ),
+        (
+            "controlplane/ingress",
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+        ),
         ("agent", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"]),
     ];
     for (folder, banned) in may_not {

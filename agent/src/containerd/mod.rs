@@ -47,6 +47,8 @@ pub struct Paths {
     pub certs: PathBuf,
     /// Volumes, hosts files and termination messages, by pod uid.
     pub pods: PathBuf,
+    /// Folders that are persistent volumes.
+    pub volumes: PathBuf,
     /// Logs, `<namespace>_<name>_<uid>/<container>/<attempt>.log`.
     pub logs: PathBuf,
     /// Eight hex digits that name this folder's bridge, nft table and cgroup.
@@ -66,6 +68,7 @@ impl Paths {
             cni_ipam: data.join("cni/ipam"),
             certs: data.join("certs.d"),
             pods: data.join("pods"),
+            volumes: data.join("volumes"),
             logs: data.join("log/pods"),
             containerd,
             data,
@@ -81,6 +84,11 @@ impl Paths {
     /// The tunnel to nodes on other networks.
     pub fn tunnel(&self) -> String {
         format!("kjt{}", self.id)
+    }
+
+    /// The device with the addresses of load balancers.
+    pub fn balancers(&self) -> String {
+        format!("kjl{}", self.id)
     }
 
     /// The nft table with this node's masquerading rule.

@@ -32,11 +32,15 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     }
     kill_leftovers(&paths);
     unmount_below(&paths.data)?;
-    for device in [paths.bridge(), paths.tunnel()] {
+    for device in [paths.bridge(), paths.tunnel(), paths.balancers()] {
         remove_device(&device).await;
     }
     crate::routes::remove().await;
-    for removed in [network::remove_masquerade(&paths).await, crate::proxy::remove(&paths).await] {
+    for removed in [
+        network::remove_masquerade(&paths).await,
+        crate::proxy::remove(&paths).await,
+        crate::policies::remove(&paths).await,
+    ] {
         if let Err(error) = removed
             && containerd_was_here
         {

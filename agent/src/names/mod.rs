@@ -93,7 +93,8 @@ impl Sockets {
         tcp.listen(128)?;
         let udp = |address: Ipv4Addr| -> io::Result<UdpSocket> {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-            socket.set_reuse_address(true)?;
+            // Only for sockets of the same user; with SO_REUSEADDR anybody could take the questions.
+            socket.set_reuse_port(true)?;
             socket.set_nonblocking(true)?;
             socket.bind(&SocketAddr::from((address, port)).into())?;
             UdpSocket::from_std(socket.into())
@@ -241,7 +242,8 @@ impl Server {
                 continue;
             }
             let asked = Request::new(target, request.kind).forwarded();
-            let Some(answer) = self.upstream.ask(asked, is_tcp).await else {
+            let answer = self.upstream.ask(asked, is_tcp).await;
+            let Some(answer) = answer.filter(|it| !wire::is_failure(it)) else {
                 return Some(failure(request));
             };
             found.answers.extend(wire::addresses(&answer));

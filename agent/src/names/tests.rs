@@ -17,6 +17,10 @@ async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
         while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
             counter.fetch_add(1, Ordering::Relaxed);
             let request = Request::read(&buffer[..length]).unwrap();
+            if request.name.to_string().starts_with("broken.") {
+                socket.send_to(&failure(&request), client).await.unwrap();
+                continue;
+            }
             let data = Data::A([192, 0, 2, 1].into());
             let record = Record { name: request.name.clone(), ttl: 60, data };
             let answer = Answer { answers: vec![record], ..Answer::default() };
@@ -46,6 +50,7 @@ fn directory() -> Directory {
     directory.services.replace(vec![
         service("many", json!({"clusterIP": "None"})),
         service("far", json!({"type": "ExternalName", "externalName": "example.org"})),
+        service("lost", json!({"type": "ExternalName", "externalName": "broken.example"})),
     ]);
     let endpoints: Vec<_> =
         (1..=100).map(|last| json!({"addresses": [format!("172.16.0.{last}")]})).collect();
@@ -113,6 +118,8 @@ async fn other_names_are_asked_for_once() {
     let far = read(&by_udp(address, &question("far.a.svc.cluster.local")).await);
     let lines = ["far.a.svc.cluster.local. Cname(example.org.)", "example.org. A(192.0.2.1)"];
     assert_eq!(far, (0, true, lines.map(str::to_owned).to_vec()));
+    let lost = read(&by_udp(address, &question("lost.a.svc.cluster.local")).await);
+    assert_eq!(lost, (Code::Failure as u8, true, Vec::new()), "not: it has no address");
     stop.trigger();
 }
 

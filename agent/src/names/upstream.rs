@@ -17,6 +17,8 @@ use super::wire;
 
 /// Time for one server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
+/// Largest answer over UDP; the question says that it should be smaller.
+const ANSWER_BYTES: usize = 4_096;
 /// Time for all of them: clients ask again after five seconds.
 const ALL_MAX: Duration = Duration::from_millis(4_500);
 /// How long the list of servers is taken to be right.
@@ -48,7 +50,7 @@ impl Upstream {
         upstream
     }
 
-    /// An answer to this question; none if nobody gives one in time.
+    /// An answer to this question, if need be that nobody can say; none if nobody answers in time.
     pub(super) async fn ask(&self, question: Vec<u8>, is_tcp: bool) -> Option<Vec<u8>> {
         let seconds = || clock::now().duration_since(self.started).as_secs();
         if let Some(answer) = self.answers.lock().get(&question, seconds()) {
@@ -56,6 +58,7 @@ impl Upstream {
         }
         let servers = self.servers();
         let twice = servers.iter().chain(&servers);
+        let mut refused = None;
         let found = timeout(ALL_MAX, async {
             for server in twice {
                 let asked = async {
@@ -66,6 +69,7 @@ impl Upstream {
                     }
                 };
                 match timeout(SERVER_MAX, asked).await {
+                    Ok(Ok(answer)) if wire::is_failure(&answer) => refused = Some(answer),
                     Ok(Ok(answer)) => return Some(answer),
                     Ok(Err(error)) => {
                         tracing::debug!(%error, %server, "a DNS server gives no answer");
@@ -75,7 +79,7 @@ impl Upstream {
             }
             None
         });
-        let answer = found.await.ok().flatten()?;
+        let Some(answer) = found.await.ok().flatten() else { return refused };
         self.answers.lock().put(question, &answer, seconds());
         Some(answer)
     }
@@ -121,7 +125,7 @@ async fn by_udp(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     socket.connect(server).await?;
     let asked = numbered(bytes);
     socket.send(&asked).await?;
-    let mut buffer = vec![0; usize::from(u16::MAX)];
+    let mut buffer = vec![0; ANSWER_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
         if wire::answers(&buffer[..length], &asked) {

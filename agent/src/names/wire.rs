@@ -436,9 +436,15 @@ pub(super) fn shortened(answer: &[u8]) -> Vec<u8> {
     short
 }
 
-/// The addresses in an answer, and the names that lead there.
+/// Whether the server could not or would not say anything: another one may.
+pub(super) fn is_failure(answer: &[u8]) -> bool {
+    number(answer, 2).is_none_or(|flags| !matches!(flags & CODE, 0 | 3))
+}
+
+/// The addresses in an answer, and the names that lead there, without what comes beside it.
 pub(super) fn addresses(answer: &[u8]) -> Vec<Record> {
-    let known = records(answer).into_iter().flatten().filter_map(|it| {
+    let answers = number(answer, 6).map_or(0, usize::from);
+    let known = records(answer).into_iter().flatten().take(answers).filter_map(|it| {
         let data = &answer[it.data..it.end];
         let data = match it.kind {
             kind::A => Data::A(<[u8; 4]>::try_from(data).ok()?.into()),
@@ -510,7 +516,8 @@ mod tests {
             to(30, Data::A([192, 0, 2, 1].into())),
             to(40, Data::Aaaa(Ipv6Addr::LOCALHOST)),
         ];
-        let answer = Answer { answers: records.clone(), ..Answer::default() };
+        let glue = vec![to(50, Data::A([192, 0, 2, 9].into()))];
+        let answer = Answer { answers: records.clone(), additionals: glue, ..Answer::default() };
         let mut bytes = asked.answer(&answer, 512);
         assert!(answers(&bytes, &asked.forwarded()));
         assert!(!answers(&bytes, &Request::new(name("b.example"), kind::A).forwarded()));

@@ -6,9 +6,10 @@
 //! up before they ask for IPv4.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::Endpoint;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_client::Key;
 
 use super::wire::{Data, Name, Record, kind};
@@ -90,7 +91,11 @@ impl Zone {
             ["dns-version"] if asked == kind::TXT => {
                 Found::with(vec![record(name, Data::Txt(VERSION))])
             }
-            [] | ["dns-version" | "svc" | "pod"] | [_, "svc" | "pod"] => Found::nothing(),
+            [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::nothing(),
+            // With "there is nothing" for any word, musl would end its search before the right domain.
+            [namespace, "svc"] => {
+                Found { exists: self.directory.services.has_any_in(namespace), ..Found::default() }
+            }
             [address, _, "pod"] => match address.replace('-', ".").parse::<Ipv4Addr>() {
                 Ok(address) => addresses(name, asked, [address]),
                 Err(_) => Found::default(),
@@ -140,35 +145,19 @@ impl Zone {
             }
             ([], Some(address)) => addresses(name, asked, [address]),
             ([], None) => {
-                let all = self.endpoints(key, |address, _| Some(address));
+                let slices = self.directory.slices_of(key);
+                let all = ready(&slices, |_, address, _| Some(address));
                 addresses(name, asked, all)
             }
             ([host], _) => {
-                let those = self.endpoints(key, |address, it| {
+                let slices = self.directory.slices_of(key);
+                let those = ready(&slices, |_, address, it| {
                     (host_of(it, address) == *host).then_some(address)
                 });
                 if those.is_empty() { Found::default() } else { addresses(name, asked, those) }
             }
             _ => Found::default(),
         }
-    }
-
-    /// The ready endpoints of a service, each once.
-    fn endpoints<T: Ord>(
-        &self,
-        key: &Key,
-        take: impl Fn(Ipv4Addr, &Endpoint) -> Option<T>,
-    ) -> Vec<T> {
-        let slices = self.directory.slices_of(key);
-        let mut all = Vec::new();
-        for endpoint in slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()) {
-            let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
-            let address = endpoint.addresses.first().and_then(|it| it.parse().ok());
-            all.extend(address.filter(|_| is_ready).and_then(|address| take(address, endpoint)));
-        }
-        all.sort_unstable();
-        all.dedup();
-        all
     }
 
     /// SRV records: all ports, or the one that is wanted by name and protocol.
@@ -185,7 +174,7 @@ impl Zone {
             wanted.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol)
         };
         let Some(own) = self.name_of_service(key) else { return found };
-        let mut add = |ports: Vec<Port>, target: &Name, address: Ipv4Addr| {
+        let mut add = |ports: &[Port], target: &Name, address: Ipv4Addr| {
             for port in ports.iter().filter(|port| is_wanted(port)) {
                 let srv = Data::Srv { port: port.number, target: target.clone() };
                 found.answers.push(record(name, srv));
@@ -193,21 +182,22 @@ impl Zone {
             found.additionals.push(record(target, Data::A(address)));
         };
         if let Some(address) = address {
-            add(ports_of(service), &own, address);
+            add(&ports_of(service), &own, address);
         } else {
-            let hosts = self.endpoints(key, |address, it| Some((address, host_of(it, address))));
             let slices = self.directory.slices_of(key);
-            for (address, host) in hosts {
-                let Some(target) = own.below(&host) else { continue };
-                let has = |endpoint: &Endpoint| {
-                    endpoint.addresses.iter().any(|it| *it == address.to_string())
-                };
-                let slice = slices.iter().find(|it| it.endpoints.iter().flatten().any(has));
-                let ports = slice.iter().flat_map(|slice| slice.ports.iter().flatten());
-                let ports = ports.filter_map(|port| {
+            let ports = slices.iter().map(|slice| {
+                let ports = slice.ports.iter().flatten().filter_map(|port| {
                     Port::new(port.name.as_deref(), port.protocol.as_deref(), port.port?)
                 });
-                add(ports.collect(), &target, address);
+                ports.collect::<Vec<_>>()
+            });
+            let ports: Vec<_> = ports.collect();
+            let mut hosts =
+                ready(&slices, |slice, address, it| Some((address, host_of(it, address), slice)));
+            hosts.dedup_by(|one, before| (one.0, &one.1) == (before.0, &before.1));
+            for (address, host, slice) in hosts {
+                let Some(target) = own.below(&host) else { continue };
+                add(ports.get(slice).map_or(&[], Vec::as_slice), &target, address);
             }
         }
         if found.answers.is_empty() {
@@ -249,6 +239,25 @@ impl Port {
             number: u16::try_from(number).ok()?,
         })
     }
+}
+
+/// The ready endpoints of a service, each once; `take` is told which slice each is in.
+fn ready<T: Ord>(
+    slices: &[Arc<EndpointSlice>],
+    take: impl Fn(usize, Ipv4Addr, &Endpoint) -> Option<T>,
+) -> Vec<T> {
+    let mut all = Vec::new();
+    for (index, slice) in slices.iter().enumerate() {
+        for endpoint in slice.endpoints.iter().flatten() {
+            let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
+            let address = endpoint.addresses.first().and_then(|it| it.parse().ok());
+            let address = address.filter(|_| is_ready);
+            all.extend(address.and_then(|address| take(index, address, endpoint)));
+        }
+    }
+    all.sort_unstable();
+    all.dedup();
+    all
 }
 
 fn ports_of(service: &Service) -> Vec<Port> {
@@ -331,6 +340,7 @@ mod tests {
             ("web.a.svc.cluster.local.", AAAA, none),
             ("web.b.svc.cluster.local.", A, &["-"]),
             ("a.svc.cluster.local.", A, none),
+            ("nowhere.svc.cluster.local.", A, &["-"]),
             ("x.cluster.local.", A, &["-"]),
             ("_http._tcp.web.a.svc.cluster.local.", SRV, &["80 web.a.svc.cluster.local."]),
             ("_http._udp.web.a.svc.cluster.local.", SRV, &["-"]),

@@ -80,6 +80,14 @@ fn os_image(os_release: &str) -> String {
         .map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
+/// Bytes of memory that are to be left (the kubelet's default threshold).
+pub(crate) const MEMORY_LEFT_MIN: u64 = 100 << 20;
+
+/// Bytes of memory that can still be used.
+pub(crate) fn memory_left() -> Option<u64> {
+    meminfo("MemAvailable")
+}
+
 /// How short the machine is of something, for the pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
@@ -106,7 +114,7 @@ impl Pressure {
             (Some(max), Some(used)) => max.saturating_sub(used) * 20 < max,
             _ => false,
         };
-        let memory = meminfo("MemAvailable").is_some_and(|bytes| bytes < 100 << 20);
+        let memory = memory_left().is_some_and(|bytes| bytes < MEMORY_LEFT_MIN);
         Self { memory, disk, pid }
     }
 }

@@ -11,7 +11,7 @@ use super::env::{self, Objects};
 use super::fields::Around;
 use super::plan::{Step, app_containers, init_containers};
 use super::worker::Worker;
-use super::{Failure, PodError, Waiting, admit, files, image, spec};
+use super::{Failure, PodError, Waiting, admit, ephemeral, files, image, spec};
 use crate::events::Kind;
 use crate::runtime::{Mount, Observed, RunState, SandboxSpec};
 use crate::volume::{Places, blocking, sub_path};
@@ -183,8 +183,10 @@ impl Worker {
         attempt: u32,
         after: Option<i64>,
     ) -> Result<(), PodError> {
-        let containers = app_containers(pod).iter().chain(init_containers(pod));
-        let Some(wanted) = containers.clone().find(|it| it.name == name) else { return Ok(()) };
+        let ephemeral = ephemeral::ephemeral_containers(pod);
+        let mut containers =
+            app_containers(pod).iter().chain(init_containers(pod)).chain(&ephemeral);
+        let Some(wanted) = containers.find(|it| it.name == name) else { return Ok(()) };
         let now = self.now();
         if let Some(ended) = after {
             self.local.restarts.entry(name.to_owned()).or_default().tried(ended, now);
@@ -256,13 +258,25 @@ impl Worker {
         image: &crate::runtime::Image,
     ) -> Result<(), PodError> {
         let Some(sandbox) = observed.sandboxes.first() else { return Ok(()) };
+        if let (Some(isolation), Some(address)) = (&self.shared.isolation, sandbox.ips.first()) {
+            let isolated = isolation.isolate(pod, address).await;
+            isolated.map_err(|error| PodError::new("CreateContainerError", error))?;
+        }
         let around = self.shared.node.around(pod, observed);
         let objects = self.objects(pod, wanted).await?;
         let env = env::build(pod, wanted, &around, &objects)?;
         let mounts = self.mounts(pod, wanted, attempt, &around, &env).await?;
         let memory_total = self.shared.node.allocatable.1;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
-        let spec = spec::container(pod, wanted, prepared)?;
+        let mut spec = spec::container(pod, wanted, prepared)?;
+        if let Some(target) = ephemeral::target(pod, &wanted.name) {
+            let found = observed.latest(target).filter(|it| it.state == RunState::Running);
+            let missing = || {
+                let message = format!("unable to find target container {target:?}");
+                PodError::new("CreateContainerConfigError", message)
+            };
+            spec.processes_of.clone_from(&found.ok_or_else(missing)?.id);
+        }
         let sandbox_spec = self.sandbox_spec(pod, sandbox.attempt);
         if !sandbox_spec.log_dir.is_empty() {
             let folder = std::path::Path::new(&sandbox_spec.log_dir).join(&wanted.name);
@@ -362,7 +376,7 @@ impl Worker {
                 container: mount.mount_path.clone(),
                 host: host.display().to_string(),
                 readonly: mount.read_only.unwrap_or_default()
-                    || spec::is_written_by_agent(pod, &mount.name),
+                    || spec::is_read_only(pod, &mount.name),
                 propagation: spec::propagation(mount.mount_propagation.as_deref()),
             });
         }

@@ -9,6 +9,7 @@ mod admit;
 pub mod backoff;
 mod dispatch;
 pub mod env;
+pub mod ephemeral;
 mod execute;
 pub(crate) mod fields;
 mod files;
@@ -36,9 +37,13 @@ use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
 use self::fields::Around;
 pub use self::known::Known;
+pub(crate) use self::resources::cgroup;
 use crate::api::ObjectSource;
 use crate::events::Recorder;
+use crate::eviction::Orders;
+use crate::policies::Isolation;
 use crate::runtime::{Observed, RunState, Runtime};
+use crate::stats::Stats;
 use crate::volume::Volumes;
 
 /// Why a container waits, as its status shows it.
@@ -169,6 +174,12 @@ pub struct Shared {
     pub pulls: tokio::sync::Semaphore,
     /// The pods as the node server shows them.
     pub known: Known,
+    /// What they use.
+    pub stats: Stats,
+    /// Which of them have to go.
+    pub orders: Orders,
+    /// What keeps connections from the pods; none where the network is somebody else's.
+    pub isolation: Option<Arc<Isolation>>,
 }
 
 /// Why something could not be done for a pod. Shown to the user as it is.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 
 use super::backoff::{Millis, go_duration, left};
+use super::ephemeral::ephemeral_containers;
 use super::{Local, Waiting};
 use crate::runtime::{Container, Observed, RunState, Sandbox};
 
@@ -233,11 +234,16 @@ fn new_sandbox(view: View<'_>, plan: &mut Plan) {
 }
 
 fn containers(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
-    if !init(view, sandbox, plan) {
-        return;
+    if init(view, sandbox, plan) {
+        for wanted in app_containers(view.pod) {
+            app(view, sandbox, wanted, Policy::of(view.pod), plan);
+        }
     }
-    for wanted in app_containers(view.pod) {
-        app(view, sandbox, wanted, Policy::of(view.pod), plan);
+    // They may be there to find out why the others do not start.
+    for wanted in &ephemeral_containers(view.pod) {
+        if view.observed.latest(&wanted.name).is_none_or(|it| it.sandbox == sandbox.id) {
+            app(view, sandbox, wanted, Policy::Never, plan);
+        }
     }
 }
 

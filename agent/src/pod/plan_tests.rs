@@ -207,3 +207,19 @@ fn a_containers_own_restart_rules_go_before_the_pods() {
     assert_eq!(planned(&pod, "s0+ web/0=exit1 log/0=run", &local), "");
     assert_eq!(planned(&pod, "s0+ web/0=exit1 log/0=exit0", &local), "stop s0, finished");
 }
+
+#[test]
+fn an_ephemeral_container_runs_once_and_nobody_waits_for_it() {
+    let mut pod = pod("Never", &[("one", false)], &["web"]);
+    let ephemeral = json!([{"name": "look", "image": "docker.io/library/x:1"}]);
+    pod.spec.as_mut().unwrap().ephemeral_containers = serde_json::from_value(ephemeral).unwrap();
+    for (words, wanted) in [
+        ("s0+ one/0=run", "start look/0"),
+        ("s0+ web/0=run look/0=run", ""),
+        ("s0+ web/0=run look/0=exit1", ""),
+        ("s0- s1+ web/0=run@s1 look/0=lost@s0", ""),
+        ("s0+ web/0=exit0 look/0=run", "kill look0, stop s0, finished"),
+    ] {
+        assert_eq!(planned(&pod, words, &Local::default()), wanted, "{words}");
+    }
+}

@@ -150,15 +150,29 @@ fn with_sent(pod: &Pod, sent: Option<&PodStatus>) -> Pod {
 /// The strategic merge patch that makes `after` of `before`, guarded by the uid.
 fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
     let mut status = serde_json::to_value(after).unwrap_or_default();
-    let conditions: Vec<_> = after
+    let known = |type_: &str| {
+        let before = before.and_then(|it| it.conditions.as_ref());
+        before.into_iter().flatten().find(|known| known.type_ == type_)
+    };
+    let conditions = after
         .conditions
         .iter()
         .flatten()
-        .filter(|it| {
-            let known = before.and_then(|it| it.conditions.as_ref());
-            let scheduled_is_known =
-                known.into_iter().flatten().any(|known| known.type_ == it.type_);
-            OWN_CONDITIONS.contains(&it.type_.as_str()) || !scheduled_is_known
+        .filter(|it| OWN_CONDITIONS.contains(&it.type_.as_str()) || known(&it.type_).is_none());
+    let conditions: Vec<Value> = conditions
+        .map(|it| {
+            let mut condition = json!(it);
+            let known = known(&it.type_);
+            // What is not named stays, and would explain a state that is over.
+            for (key, was, is) in [
+                ("reason", known.is_some_and(|it| it.reason.is_some()), it.reason.is_some()),
+                ("message", known.is_some_and(|it| it.message.is_some()), it.message.is_some()),
+            ] {
+                if was && !is {
+                    condition[key] = Value::Null;
+                }
+            }
+            condition
         })
         .collect();
     status["conditions"] = json!(conditions);
@@ -194,7 +208,8 @@ mod tests {
     fn a_patch_names_what_is_gone_and_leaves_others_conditions_alone() {
         let before = status(json!({
             "reason": "X", "podIPs": [{"ip": "172.16.0.2"}],
-            "conditions": [{"type": "PodScheduled", "status": "True"}],
+            "conditions": [{"type": "PodScheduled", "status": "True"},
+                           {"type": "Ready", "status": "False", "reason": "ContainersNotReady"}],
         }));
         let after = status(json!({
             "phase": "Running", "podIPs": [{"ip": "172.16.0.3"}],
@@ -207,7 +222,7 @@ mod tests {
                 "phase": "Running",
                 "reason": null,
                 "podIPs": [{"ip": "172.16.0.3"}, {"$patch": "delete", "ip": "172.16.0.2"}],
-                "conditions": [{"type": "Ready", "status": "True"}],
+                "conditions": [{"type": "Ready", "status": "True", "reason": null}],
             }})
         );
     }

@@ -17,6 +17,7 @@ use crate::runtime::{
     ContainerSpec, Dns, Image, Mount, PortMapping, Propagation, SandboxSpec, Seccomp, Security,
     Sharing, label,
 };
+use crate::volume::claim;
 
 /// The labels by which the pod is found again in the runtime.
 fn labels(pod: &Pod) -> BTreeMap<String, String> {
@@ -30,15 +31,16 @@ fn labels(pod: &Pod) -> BTreeMap<String, String> {
     .into()
 }
 
-/// Whether the agent itself rewrites this volume, as root. A container that could write there could
-/// make it delete or write anything on the node (CVE-2017-1002102), so such mounts are read-only.
-pub(super) fn is_written_by_agent(pod: &Pod, volume: &str) -> bool {
+/// Whether no container may write to this volume: the pod says so, or the agent itself rewrites it, as
+/// root. Who could write there could make it delete or write anything on the node (CVE-2017-1002102).
+pub(super) fn is_read_only(pod: &Pod, volume: &str) -> bool {
     let volumes = pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter(|it| it.name == volume).any(|it| {
         it.config_map.is_some()
             || it.secret.is_some()
             || it.projected.is_some()
             || it.downward_api.is_some()
+            || claim::is_read_only(it)
     })
 }
 
@@ -163,6 +165,7 @@ pub(super) fn container(
         resources: resources::limits(pod, wanted, prepared.memory_total),
         security: security(pod, wanted, prepared.image)?,
         sharing: sharing(pod),
+        processes_of: String::new(),
         env: prepared.env,
         mounts: prepared.mounts,
         labels: all_labels,
@@ -274,17 +277,26 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_rewrites_no_container_may_write() {
+    fn what_the_agent_rewrites_or_the_pod_locks_no_container_may_write() {
         let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": [
             {"name": "c", "configMap": {"name": "x"}}, {"name": "s", "secret": {"secretName": "x"}},
             {"name": "p", "projected": {"sources": []}}, {"name": "d", "downwardAPI": {}},
             {"name": "e", "emptyDir": {}}, {"name": "h", "hostPath": {"path": "/h"}},
+            {"name": "r", "persistentVolumeClaim": {"claimName": "x", "readOnly": true}},
+            {"name": "w", "persistentVolumeClaim": {"claimName": "x"}},
         ]}}))
         .unwrap();
-        for (volume, is) in
-            [("c", true), ("s", true), ("p", true), ("d", true), ("e", false), ("h", false)]
-        {
-            assert_eq!(is_written_by_agent(&pod, volume), is, "{volume}");
+        for (volume, is) in [
+            ("c", true),
+            ("s", true),
+            ("p", true),
+            ("d", true),
+            ("r", true),
+            ("e", false),
+            ("h", false),
+            ("w", false),
+        ] {
+            assert_eq!(is_read_only(&pod, volume), is, "{volume}");
         }
     }
 

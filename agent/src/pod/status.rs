@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 
+use super::ephemeral::ephemeral_containers;
 use super::plan::{
     Policy, View, app_containers, current_sandbox, init_containers, is_sidecar, runs_again,
 };
@@ -43,6 +44,13 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
         statuses(view, context, init_containers(view.pod), before.init_container_statuses.as_ref());
     let apps =
         statuses(view, context, app_containers(view.pod), before.container_statuses.as_ref());
+    let ephemeral = ephemeral_containers(view.pod);
+    let mut ephemeral =
+        statuses(view, context, &ephemeral, before.ephemeral_container_statuses.as_ref());
+    for it in &mut ephemeral {
+        // Nobody waits for them.
+        (it.ready, it.started) = (false, None);
+    }
     let phase = phase(view, &init, &apps, before.phase.as_deref());
     let host_network =
         view.pod.spec.as_ref().and_then(|spec| spec.host_network).unwrap_or_default();
@@ -57,6 +65,7 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
         conditions: Some(conditions(view, context, &phase, &init, &apps)),
         container_statuses: Some(apps),
         init_container_statuses: (!init.is_empty()).then_some(init),
+        ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
         host_ip: Some(context.node_ip.to_string()),
         host_ips: Some(vec![HostIP { ip: context.node_ip.to_string() }]),
         pod_ip: ips.first().cloned(),
@@ -198,8 +207,8 @@ fn default_waiting(view: View<'_>, context: Context<'_>, wanted: &Wanted) -> Wai
     if let Some(why) = context.waiting.get(&wanted.name) {
         return why.clone();
     }
-    let is_app = app_containers(view.pod).iter().any(|it| it.name == wanted.name);
-    let reason = if is_app && init_containers(view.pod).is_empty() {
+    let is_init = init_containers(view.pod).iter().any(|it| it.name == wanted.name);
+    let reason = if !is_init && init_containers(view.pod).is_empty() {
         "ContainerCreating"
     } else {
         "PodInitializing"

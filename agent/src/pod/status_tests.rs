@@ -241,3 +241,20 @@ fn a_pod_ends_when_its_sidecars_have_ended_too() {
     assert_eq!(phase("i0=run a0=exit0"), "Running");
     assert_eq!(phase("i0=exit137 a0=exit0"), "Succeeded");
 }
+
+#[test]
+fn an_ephemeral_container_has_a_status_of_its_own() {
+    let mut pod = pod("Always", 0, 1);
+    let ephemeral = json!([{"name": "look", "image": "x"}]);
+    pod.spec.as_mut().unwrap().ephemeral_containers = serde_json::from_value(ephemeral).unwrap();
+    for (words, wanted) in [("a0=run", "waiting"), ("a0=run look=run", "running")] {
+        let status = computed(&pod, words, &BTreeMap::new(), &Local::default());
+        assert_eq!(
+            (holds(&status, "Ready").as_str(), status.phase.as_deref()),
+            ("True", Some("Running"))
+        );
+        let shown = serde_json::to_value(&status.ephemeral_container_statuses).unwrap();
+        assert!(shown[0]["state"][wanted].is_object(), "{shown}");
+        assert_eq!(shown[0]["ready"], false);
+    }
+}

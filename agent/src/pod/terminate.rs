@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
 use super::execute::grace_of;
 use super::plan::{app_containers, init_containers, is_sidecar};
@@ -17,6 +17,7 @@ use super::worker::{Update, Worker};
 use super::{Shared, resources, status};
 use crate::api::ApiError;
 use crate::events::Kind;
+use crate::eviction::Order;
 use crate::runtime::{Container, Observed, RunState, RuntimeError};
 
 /// Wait before a step of the end that failed is tried again.
@@ -24,6 +25,13 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Least time a container has to end by itself, however short its grace period is and whatever its
 /// hook used up of it (the kubelet's).
 const GRACE_MIN: Duration = Duration::from_secs(2);
+
+/// How a pod that ends before its time is reported.
+struct Ending<'a> {
+    reason: &'static str,
+    message: &'a str,
+    condition: Option<PodCondition>,
+}
 
 impl Worker {
     /// Stops the pod, reports its end, removes what it had, and deletes it from the API.
@@ -51,6 +59,29 @@ impl Worker {
     pub(super) async fn end_over_deadline(&mut self, pod: &Pod) -> Duration {
         let text = "Pod was active on the node longer than the specified deadline";
         self.shared.events.pod(pod, Kind::Normal, "DeadlineExceeded", text);
+        self.end_early(pod, Ending { reason: "DeadlineExceeded", message: text, condition: None })
+            .await
+    }
+
+    /// Ends a pod that has to go from this node. It stays in the API.
+    pub(super) async fn end_by_order(&mut self, pod: &Pod, order: &Order) -> Duration {
+        let now = crate::time::time(crate::time::now());
+        let condition = order.is_disruption.then(|| PodCondition {
+            type_: "DisruptionTarget".to_owned(),
+            status: "True".to_owned(),
+            reason: Some("TerminationByKubelet".to_owned()),
+            message: Some(order.message.clone()),
+            last_transition_time: Some(now),
+            ..PodCondition::default()
+        });
+        let mut hurried = pod.clone();
+        hurried.metadata.deletion_grace_period_seconds = Some(order.grace.as_secs() as i64);
+        let ending = Ending { reason: "Evicted", message: &order.message, condition };
+        self.end_early(&hurried, ending).await
+    }
+
+    /// Stops a pod and reports that it failed.
+    async fn end_early(&mut self, pod: &Pod, ending: Ending<'_>) -> Duration {
         let update = Update { pod: Arc::new(pod.clone()), gone: false };
         if !matches!(self.stop_all(&update).await, Ok(true)) {
             return RETRY;
@@ -60,9 +91,11 @@ impl Worker {
         let mut status = self.status(pod, &observed, &BTreeMap::new(), true);
         status::end(pod, &mut status);
         status.phase = Some("Failed".to_owned());
-        status.reason = Some("DeadlineExceeded".to_owned());
-        status.message = Some(text.to_owned());
+        status.reason = Some(ending.reason.to_owned());
+        status.message = Some(ending.message.to_owned());
         unready(&mut status);
+        status.conditions.get_or_insert_default().extend(ending.condition);
+        self.give_back_volumes().await;
         if self.send(pod, status).await { crate::limits::RESYNC_EVERY } else { RETRY }
     }
 

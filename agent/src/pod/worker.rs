@@ -18,7 +18,7 @@ use super::probe::Probes;
 use super::{Local, Shared, Waiting};
 use crate::events::Kind;
 use crate::limits::RESYNC_EVERY;
-use crate::runtime::Observed;
+use crate::runtime::{Observed, RunState};
 use crate::volume::{Mounted, Places};
 
 /// How often volumes are brought up to date though nothing changed: tokens grow old.
@@ -116,10 +116,12 @@ impl Worker {
 
     /// Keeps the pod as it should be until it is gone.
     pub(super) async fn run(mut self) {
+        self.shared.orders.register(&self.uid, &self.poke);
         loop {
             let update = self.updates.borrow_and_update().clone();
             if update.stops() {
                 self.terminate().await;
+                self.shared.orders.forget(&self.uid);
                 return self.shared.known.forget(&self.uid);
             }
             self.shared.known.note(&self.uid, self.shown(&update.pod));
@@ -160,6 +162,9 @@ impl Worker {
                 self.probes.stop();
                 return self.stay_ended(pod, &observed).await;
             }
+            if let Some(order) = self.shared.orders.of(&self.uid) {
+                return self.end_by_order(pod, &order).await;
+            }
             if let Some(left) = self.deadline(pod) {
                 if left.is_zero() {
                     return self.end_over_deadline(pod).await;
@@ -176,11 +181,14 @@ impl Worker {
                 self.report(pod, &observed, &plan.held, false).await;
                 return wait;
             }
-            let reported = self.report(pod, &observed, &plan.held, false).await;
+            let status = self.status(pod, &observed, &plan.held, false);
+            let is_over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+            // Whoever hears of the end detaches the volumes, so they are given back first.
+            if is_over && observed.containers.iter().all(|it| it.state != RunState::Running) {
+                self.give_back_volumes().await;
+            }
+            let reported = self.send(pod, status).await;
             if plan.steps.is_empty() {
-                if plan.finished && reported {
-                    self.give_back_volumes().await;
-                }
                 let wait = plan.wake.unwrap_or(RESYNC_EVERY).min(RESYNC_EVERY);
                 let wait = self.deadline(pod).map_or(wait, |left| left.min(wait));
                 return if reported { wait } else { AFTER_FAILURE };
@@ -204,7 +212,7 @@ impl Worker {
     async fn stay_ended(&mut self, pod: &Pod, observed: &Observed) -> Duration {
         let mut steps = Vec::new();
         for it in &observed.containers {
-            if it.state == crate::runtime::RunState::Running {
+            if it.state == RunState::Running {
                 steps.push(Step::Kill {
                     id: it.id.clone(),
                     name: it.name.clone(),
@@ -215,12 +223,17 @@ impl Worker {
         for sandbox in observed.sandboxes.iter().filter(|it| it.ready) {
             steps.push(Step::StopSandbox { id: sandbox.id.clone() });
         }
+        // What an evicted pod has written must not cost others their place.
+        if pod.status.as_ref().and_then(|it| it.reason.as_deref()) == Some("Evicted") {
+            let all = observed.containers.iter();
+            steps.extend(all.map(|it| Step::RemoveContainer { id: it.id.clone() }));
+        }
         let outcome = self.execute(pod, observed, &steps).await;
         self.give_back_volumes().await;
         if outcome.failed { AFTER_FAILURE } else { RESYNC_EVERY }
     }
 
-    async fn give_back_volumes(&mut self) {
+    pub(super) async fn give_back_volumes(&mut self) {
         if let Some(volumes) = &self.shared.volumes
             && let Err(error) = volumes.tear_down(&self.uid).await
         {

@@ -42,7 +42,8 @@ struct Flow {
     answers: SocketAddrV4,
 }
 
-/// Forgets the flows from `fronts` to whoever is not among their endpoints.
+/// Forgets the flows from `fronts` to whoever is not among their endpoints. An endpoint without an
+/// address stands for its port at every address.
 pub(super) fn forget(fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> Result<usize, Errno> {
     let flags = SocketFlags::CLOEXEC;
     let netfilter = Some(netlink::NETFILTER);
@@ -72,12 +73,14 @@ pub(super) fn forget(fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> Result
 
 fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> bool {
     let port = flow.asked.port();
+    let anywhere = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, flow.answers.port());
+    let has = |ends: &BTreeSet<_>| ends.contains(&flow.answers) || ends.contains(&anywhere);
     match fronts.get(&(Some(*flow.asked.ip()), port)) {
-        Some(endpoints) => !endpoints.contains(&flow.answers),
+        Some(endpoints) => !has(endpoints),
         // A port of the node: what was not forwarded is somebody else's.
-        None => fronts
-            .get(&(None, port))
-            .is_some_and(|ends| flow.asked != flow.answers && !ends.contains(&flow.answers)),
+        None => {
+            fronts.get(&(None, port)).is_some_and(|ends| flow.asked != flow.answers && !has(ends))
+        }
     }
 }
 
@@ -178,6 +181,7 @@ mod tests {
         let fronts: BTreeMap<Front, BTreeSet<SocketAddrV4>> = [
             ((Some(*service.ip()), 53), [at("172.16.0.3:5353")].into()),
             ((None, 30053), [at("172.16.0.3:5353")].into()),
+            ((Some([10, 96, 0, 10].into()), 53), [at("0.0.0.0:20053")].into()),
         ]
         .into();
         let cases = [
@@ -188,6 +192,8 @@ mod tests {
             (UDP, at("192.0.2.1:30053"), at("172.16.0.4:5353"), Some(true)),
             (UDP, at("192.0.2.1:30053"), at("192.0.2.1:30053"), Some(false)),
             (6, service, at("172.16.0.4:5353"), None),
+            (UDP, at("10.96.0.10:53"), at("192.0.2.1:20053"), Some(false)),
+            (UDP, at("10.96.0.10:53"), at("172.16.0.4:53"), Some(true)),
         ];
         for (protocol, asked, answers, stale) in cases {
             let original = tuple(1, protocol, client, asked);

@@ -75,12 +75,13 @@ async fn serve(
     stop: Shutdown,
 ) {
     loop {
-        let Ok(place) = connections.clone().acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
             // Out of descriptors: others have to close theirs first.
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             continue;
         };
+        // Only now: a port that nobody asks at must not hold one that others need.
+        let Ok(place) = connections.clone().acquire_owned().await else { return };
         let state = state.clone();
         tasks::spawn_until("health-connection", stop.clone(), async move {
             let service = hyper::service::service_fn(move |_: Request<Incoming>| {

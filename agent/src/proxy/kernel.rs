@@ -1,8 +1,9 @@
 //! Settings of the kernel that services depend on.
 //!
 //! Owns: that a port of the node answers at 127.0.0.1, too, and that packets between pods of one node
-//! pass the kernel's tables. Both are given back by [`restore`]. A newcomer's trap: whoever lets
-//! loopback addresses be routed must drop those that come from elsewhere, which the table does.
+//! pass the kernel's tables. [`restore`] gives back the first; the second stays, since other programs
+//! on the machine may have come to need it. While loopback addresses are routed, those that come from
+//! elsewhere have to be dropped, which the table does: it is written first.
 
 use std::path::{Path, PathBuf};
 

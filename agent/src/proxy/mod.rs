@@ -25,10 +25,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
 use tokio::sync::oneshot;
@@ -43,7 +44,7 @@ use crate::containerd::Paths;
 use crate::containerd::network::Cidr;
 use crate::services::Directory;
 
-/// Between two transactions: what changes meanwhile goes into the next one.
+/// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How often it is looked whether somebody has removed the table, or the node has another zone.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -86,7 +87,6 @@ impl Proxy {
         }
         let all = || self.directory.services.all().into_iter().map(|service| Key::of(&*service));
         changes.add(all());
-        kernel::route_loopback(&self.paths);
         let mut state = State {
             table: Table::default(),
             around: Around { place: self.place(None).await, cluster: self.cluster },
@@ -96,8 +96,9 @@ impl Proxy {
         };
         let mut servers = Servers::new(shutdown.clone());
         let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
+        let mut next_look = clock::now() + LOOK_EVERY;
         loop {
-            let mut change = Change::default();
+            let (began, mut change) = (clock::now(), Change::default());
             for key in changes.take() {
                 let service = self.directory.services.get(&key);
                 let slices = self.directory.slices_of(&key);
@@ -105,31 +106,37 @@ impl Proxy {
                 let rules = service.map(|it| plan::rules(&it, slices, &state.around));
                 state.table.set(&key, rules, &mut change);
             }
-            let wait = match state.write(change).await {
+            let due = match state.write(change).await {
                 Ok(()) => {
-                    // Nobody may wait for it any more.
-                    let _ = ready.take().map(|ready| ready.send(()));
+                    if let Some(ready) = ready.take() {
+                        kernel::route_loopback(&self.paths);
+                        // Nobody may wait for it any more.
+                        let _ = ready.send(());
+                    }
                     retry = RETRY_AFTER;
-                    LOOK_EVERY
+                    next_look
                 }
                 Err(error) => {
                     tracing::error!(%error, "services are not forwarded as they should be");
                     retry = (retry * 2).min(LOOK_EVERY);
-                    retry / 2
+                    next_look.min(clock::now() + retry / 2)
                 }
             };
             servers.set(state.table.health()).await;
             tokio::select! {
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(wait) => {
-                    state.is_unknown |= !is_there(&state.frame.table).await;
-                    let place = self.place(Some(&state.around.place)).await;
-                    if place != state.around.place {
-                        state.around.place = place;
-                        changes.add(all());
+                () = tokio::time::sleep_until(due) => {
+                    if clock::now() >= next_look {
+                        next_look = clock::now() + LOOK_EVERY;
+                        state.is_unknown |= !is_there(&state.frame.table).await;
+                        let place = self.place(Some(&state.around.place)).await;
+                        if place != state.around.place {
+                            state.around.place = place;
+                            changes.add(all());
+                        }
                     }
                 }
-                () = changes.wait() => tokio::time::sleep(PAUSE).await,
+                () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
             }
         }
     }
@@ -180,9 +187,13 @@ impl State {
             Ok(()) => self.leftovers = Leftovers::default(),
             Err(error) => tracing::debug!(%error, "chains that nothing uses stay for now"),
         }
-        // Without endpoints the agent itself answers there.
-        let names = self.frame.names.map(|(address, _)| (Some(address), 53));
-        flows.retain(|front, endpoints| Some(*front) != names || !endpoints.is_empty());
+        if let Some((address, port)) = self.frame.names
+            && let Some(endpoints) = flows.get_mut(&(Some(address), 53))
+            && endpoints.is_empty()
+        {
+            // The agent itself answers there, at whichever address of the node.
+            endpoints.insert(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port));
+        }
         if !flows.is_empty() {
             match tasks::blocking(move || conntrack::forget(&flows)).await {
                 Ok(Ok(0)) | Err(_) => {}

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kijabi_client::ANNOUNCED_BY;
 
 use super::endpoints::{Place, Targets, targets};
 use crate::containerd::network::Cidr;
@@ -27,16 +28,22 @@ const NAME_MAX: usize = 120;
 pub(super) enum Shared {
     /// Address, protocol and port: where a connection goes.
     Services,
+    /// The same for addresses that are not the service's own. Anybody may name one, so they count only
+    /// where they are no other service's own.
+    External,
     /// The same for ports of all the node's own addresses.
     NodePorts,
     /// Address, protocol and port that have no endpoint.
     Refused,
+    RefusedExternal,
     /// The same for node ports.
     RefusedPorts,
     /// Address, protocol and port that only some may reach.
     Guarded,
     /// Services' own addresses: their other ports are closed.
     ClusterIps,
+    /// Addresses that a node has for load balancers only: their other ports are closed.
+    Announced,
     /// Pods of this node that may reach themselves through a service.
     Hairpins,
     /// Endpoints that are no pods of this cluster's network.
@@ -94,11 +101,17 @@ pub(super) fn rules<'a>(
     };
     rules.elements.insert((Shared::ClusterIps, address.to_string()), String::new());
     let balancers = balancers(service);
+    let notes = service.metadata.annotations.as_ref();
+    if notes.is_some_and(|notes| notes.contains_key(ANNOUNCED_BY)) {
+        let own = balancers.iter().map(|it| ((Shared::Announced, it.to_string()), String::new()));
+        rules.elements.extend(own);
+    }
     for one in spec.ports.iter().flatten() {
         let Some(port) = port(service, spec, one, slices.clone(), around) else { continue };
         port.endpoints(&mut rules);
         let inside = port.inside(spec, &mut rules);
-        rules.open((Some(address), port.number), &port, &inside);
+        let own = (Shared::Services, Shared::Refused);
+        rules.open(own, (Some(address), port.number), &port, &inside);
         let mut external: BTreeSet<Ipv4Addr> = balancers.clone();
         external.extend(
             spec.external_ips.iter().flatten().filter_map(|it| it.parse::<Ipv4Addr>().ok()),
@@ -109,10 +122,12 @@ pub(super) fn rules<'a>(
         }
         let outside = port.outside(spec, &mut rules);
         for address in external {
-            rules.open((Some(address), port.number), &port, &outside);
+            let external = (Shared::External, Shared::RefusedExternal);
+            rules.open(external, (Some(address), port.number), &port, &outside);
         }
         if let Some(number) = node_port {
-            rules.open((None, number), &port, &outside);
+            let ports = (Shared::NodePorts, Shared::RefusedPorts);
+            rules.open(ports, (None, number), &port, &outside);
         }
         port.guard(spec, &balancers, &mut rules);
         if spec.external_traffic_policy.as_deref() == Some("Local") {
@@ -306,13 +321,16 @@ impl Port<'_> {
 // === impl Rules ===
 
 impl Rules {
-    /// Lets connections to the port at `front` take this way.
-    fn open(&mut self, front: Front, port: &Port<'_>, way: &Way) {
+    /// Lets connections to the port at `front` take this way, by these maps: for those that are
+    /// forwarded and for those that are not.
+    fn open(
+        &mut self,
+        (forwarded, refused): (Shared, Shared),
+        front: Front,
+        port: &Port<'_>,
+        way: &Way,
+    ) {
         let key = port.key(front.0, front.1);
-        let (forwarded, refused) = match front.0 {
-            Some(_) => (Shared::Services, Shared::Refused),
-            None => (Shared::NodePorts, Shared::RefusedPorts),
-        };
         if let Some(chain) = &way.chain {
             self.elements.insert((forwarded, key.clone()), format!("goto {chain}"));
         }

@@ -122,16 +122,25 @@ impl Table {
             }
         }
         for front in old.flows.keys().filter(|front| !new.flows.contains_key(*front)) {
-            change.flows.insert(*front, BTreeSet::new());
+            if !self.is_of_another(key, *front) {
+                change.flows.insert(*front, BTreeSet::new());
+            }
         }
         for (front, endpoints) in &new.flows {
-            if old.flows.get(front) != Some(endpoints) {
+            if old.flows.get(front) != Some(endpoints) && !self.is_of_another(key, *front) {
                 change.flows.insert(*front, endpoints.clone());
             }
         }
         if new != Rules::default() {
             self.services.insert(key.clone(), new);
         }
+    }
+
+    /// Whether the address is another service's own, which `key` can only claim in vain.
+    fn is_of_another(&self, key: &Key, front: Front) -> bool {
+        let Some(address) = front.0 else { return false };
+        let owners = self.claims.get(&(Shared::ClusterIps, address.to_string()));
+        owners.is_some_and(|owners| !owners.contains_key(key))
     }
 
     fn claim(
@@ -164,7 +173,9 @@ impl Table {
 
     /// Where UDP goes from all fronts.
     pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddrV4>> {
-        let all = self.services.values().flat_map(|rules| &rules.flows);
+        let all = self.services.iter().flat_map(|(key, rules)| {
+            rules.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
+        });
         all.map(|(front, endpoints)| (*front, endpoints.clone())).collect()
     }
 
@@ -255,13 +266,16 @@ fn with_verdict(key: &str, verdict: &str) -> String {
 // === impl Shared ===
 
 impl Shared {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 11] = [
         Self::Services,
+        Self::External,
         Self::NodePorts,
         Self::Refused,
+        Self::RefusedExternal,
         Self::RefusedPorts,
         Self::Guarded,
         Self::ClusterIps,
+        Self::Announced,
         Self::Hairpins,
         Self::Outside,
     ];
@@ -269,11 +283,14 @@ impl Shared {
     fn name(self) -> &'static str {
         match self {
             Self::Services => "services",
+            Self::External => "external",
             Self::NodePorts => "node-ports",
             Self::Refused => "refused",
+            Self::RefusedExternal => "refused-external",
             Self::RefusedPorts => "refused-ports",
             Self::Guarded => "guarded",
             Self::ClusterIps => "cluster-ips",
+            Self::Announced => "announced",
             Self::Hairpins => "hairpins",
             Self::Outside => "outside",
         }
@@ -281,18 +298,20 @@ impl Shared {
 
     fn form(self) -> &'static str {
         match self {
-            Self::ClusterIps | Self::Hairpins | Self::Outside => "set",
+            Self::ClusterIps | Self::Announced | Self::Hairpins | Self::Outside => "set",
             _ => "map",
         }
     }
 
     fn key(self) -> &'static str {
         match self {
-            Self::Services | Self::Refused | Self::Guarded => {
-                "ipv4_addr . inet_proto . inet_service : verdict"
-            }
+            Self::Services
+            | Self::External
+            | Self::Refused
+            | Self::RefusedExternal
+            | Self::Guarded => "ipv4_addr . inet_proto . inet_service : verdict",
             Self::NodePorts | Self::RefusedPorts => "inet_proto . inet_service : verdict",
-            Self::ClusterIps => "ipv4_addr",
+            Self::ClusterIps | Self::Announced => "ipv4_addr",
             Self::Hairpins => "ipv4_addr . ipv4_addr",
             Self::Outside => "ipv4_addr . inet_proto . inet_service",
         }
@@ -316,6 +335,8 @@ impl Frame {
             text,
             "chain forward-services {{\n\
                ip daddr . {port} vmap @services\n{}\
+               ip daddr @cluster-ips return\n\
+               ip daddr . {port} vmap @external\n\
                fib daddr type local {port} vmap @node-ports\n\
              }}\n\
              chain dnat-prerouting {{\n\
@@ -334,6 +355,8 @@ impl Frame {
              chain no-endpoints {{\n\
                ip daddr . {port} vmap @refused\n\
                ip daddr @cluster-ips goto refuse\n\
+               ip daddr . {port} vmap @refused-external\n\
+               ip daddr @announced goto refuse\n\
                fib daddr type local {port} vmap @refused-ports\n\
              }}\n",
             names.unwrap_or_default()
@@ -357,7 +380,7 @@ impl Frame {
              }}\n\
              chain guard {{\n\
                type filter hook prerouting priority -110; policy accept;\n\
-               ct state new ip daddr . {port} vmap @guarded\n\
+               ct state new ip daddr != @cluster-ips ip daddr . {port} vmap @guarded\n\
              }}\n\
              chain nat-postrouting {{\n\
                type nat hook postrouting priority 100; policy accept;\n{}\

@@ -100,11 +100,11 @@ fn connections_from_outside_stay_on_the_node_if_they_must() {
         shown(&there),
         [
             "Services 10.96.0.7 . tcp . 80 goto any/a/web/tcp/80",
-            "Services 192.0.2.8 . tcp . 80 goto from-outside/a/web/tcp/80",
-            "Services 192.0.2.9 . tcp . 80 goto from-outside/a/web/tcp/80",
+            "External 192.0.2.8 . tcp . 80 goto from-outside/a/web/tcp/80",
+            "External 192.0.2.9 . tcp . 80 goto from-outside/a/web/tcp/80",
             "NodePorts tcp . 30080 goto from-outside/a/web/tcp/80",
-            "Refused 192.0.2.8 . tcp . 80 drop",
-            "Refused 192.0.2.9 . tcp . 80 drop",
+            "RefusedExternal 192.0.2.8 . tcp . 80 drop",
+            "RefusedExternal 192.0.2.9 . tcp . 80 drop",
             "RefusedPorts tcp . 30080 drop",
             "Guarded 192.0.2.8 . tcp . 80 goto guard/a/web/tcp/80",
             "ClusterIps 10.96.0.7",
@@ -284,9 +284,36 @@ fn an_address_that_two_claim_passes_to_the_second() {
     table.set(&one, None, &mut change);
     let commands = table.commands(&frame(), &change);
     assert!(
-        commands.contains("delete element ip t services { 192.0.2.9 . tcp . 80 }"),
+        commands.contains("delete element ip t external { 192.0.2.9 . tcp . 80 }"),
         "{commands}"
     );
-    let passes = "add element ip t services { 192.0.2.9 . tcp . 80 : goto any/a/two/tcp/80 }";
+    let passes = "add element ip t external { 192.0.2.9 . tcp . 80 : goto any/a/two/tcp/80 }";
     assert!(commands.trim_end().ends_with(passes), "{commands}");
+}
+
+#[test]
+fn nobody_takes_over_another_services_own_address() {
+    let udp = json!([{"port": 53, "protocol": "UDP"}, {"port": 80, "protocol": "TCP"}]);
+    let of = |name: &str, address: &str, more: Value| {
+        let mut slice = slice(&[(2, "there")]);
+        let ports = json!([{"name": "", "port": 53, "protocol": "UDP"}, {"name": "", "port": 80, "protocol": "TCP"}]);
+        slice.ports = serde_json::from_value(ports).unwrap();
+        let rules = rules(&service(name, address, more), [&slice], &around());
+        (Key::new("a", name), Some(rules))
+    };
+    let taker = json!({"externalIPs": ["10.96.0.1", "192.0.2.9"], "ports": udp});
+    let mut table = Table::default();
+    let own = of("web", "10.96.0.1", json!({"ports": udp}));
+    let first = change(&mut table, vec![own, of("a-taker", "10.96.0.7", taker)]);
+    let fronts: Vec<_> =
+        first.flows.keys().map(|(address, _)| address.unwrap().to_string()).collect();
+    assert_eq!(fronts, ["10.96.0.1", "10.96.0.7", "192.0.2.9"]);
+    assert_eq!(table.flows().len(), 3);
+    let whole = table.whole(&frame());
+    assert!(whole.contains("10.96.0.1 . tcp . 80 : goto any/a/web/tcp/80"), "{whole}");
+    // The kernel asks for own addresses first, and goes no further for those.
+    let at = |text: &str| whole.find(text).unwrap_or_else(|| panic!("{text}: {whole}"));
+    assert!(at("vmap @services") < at("ip daddr @cluster-ips return"));
+    assert!(at("ip daddr @cluster-ips return") < at("vmap @external"));
+    assert!(at("ip daddr @cluster-ips goto refuse") < at("vmap @refused-external"));
 }

@@ -11,6 +11,7 @@ use super::{
     Auth, Container, ContainerSpec, Dns, Health, Image, Mount, PodRecord, Propagation, Resources,
     RunState, Sandbox, SandboxSpec, Seccomp, Security, Sharing, label,
 };
+use crate::stats::disk::DiskUse;
 
 pub(super) fn health(status: &v1::RuntimeStatus) -> Health {
     let problem = |kind: &str| {
@@ -105,6 +106,14 @@ pub(super) fn container(status: v1::ContainerStatus, sandbox: String) -> Contain
     }
 }
 
+/// A container's id, and what it has written to its own file system.
+pub(super) fn written(stats: v1::ContainerStats) -> Option<(String, DiskUse)> {
+    let layer = stats.writable_layer?;
+    let number = |value: Option<v1::UInt64Value>| value.map_or(0, |it| it.value);
+    let used = DiskUse { bytes: number(layer.used_bytes), inodes: number(layer.inodes_used) };
+    Some((stats.attributes?.id, used))
+}
+
 fn run_state(state: i32) -> RunState {
     match v1::ContainerState::try_from(state) {
         Ok(v1::ContainerState::ContainerCreated) => RunState::Created,
@@ -122,6 +131,7 @@ pub(super) fn image(image: v1::Image) -> Image {
         size: image.size,
         uid: image.uid.map(|it| it.value),
         user: image.username,
+        is_pinned: image.pinned,
     }
 }
 
@@ -211,10 +221,21 @@ pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
         tty: spec.tty,
         linux: Some(v1::LinuxContainerConfig {
             resources: Some(resources(&spec.resources)),
-            security_context: Some(security(&spec.security, spec.sharing)),
+            security_context: Some(security_of(spec)),
         }),
         ..Default::default()
     }
+}
+
+fn security_of(spec: &ContainerSpec) -> v1::LinuxContainerSecurityContext {
+    let mut security = security(&spec.security, spec.sharing);
+    if let Some(namespaces) = &mut security.namespace_options
+        && !spec.processes_of.is_empty()
+    {
+        namespaces.pid = v1::NamespaceMode::Target as i32;
+        namespaces.target_id.clone_from(&spec.processes_of);
+    }
+    security
 }
 
 fn dns(dns: &Dns) -> v1::DnsConfig {

@@ -16,9 +16,10 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{
     Auth, ContainerSpec, ExecOutput, Health, Image, Observed, PodRecord, Result, Runtime,
-    RuntimeError, SandboxSpec, Version, convert, label,
+    RuntimeError, SandboxSpec, Version, convert, label, stream,
 };
 use crate::limits::{PULL_MAX, RUNTIME_CALL_MAX};
+use crate::stats::disk::DiskUse;
 
 /// A CRI runtime. Clones share the connection.
 #[derive(Clone)]
@@ -236,6 +237,38 @@ impl Runtime for Cri {
         Ok(ExecOutput { code: answer.exit_code, stdout: answer.stdout, stderr: answer.stderr })
     }
 
+    async fn stream(&self, what: &stream::Request) -> Result<String> {
+        let mut client = self.runtime.clone();
+        let url = match what.clone() {
+            stream::Request::Exec { container, command, streams } => {
+                let request = v1::ExecRequest {
+                    container_id: container,
+                    cmd: command,
+                    tty: streams.tty,
+                    stdin: streams.stdin,
+                    stdout: streams.stdout,
+                    stderr: streams.stderr,
+                };
+                call(RUNTIME_CALL_MAX, client.exec(request)).await?.url
+            }
+            stream::Request::Attach { container, streams } => {
+                let request = v1::AttachRequest {
+                    container_id: container,
+                    tty: streams.tty,
+                    stdin: streams.stdin,
+                    stdout: streams.stdout,
+                    stderr: streams.stderr,
+                };
+                call(RUNTIME_CALL_MAX, client.attach(request)).await?.url
+            }
+            stream::Request::PortForward { sandbox, ports } => {
+                let request = v1::PortForwardRequest { pod_sandbox_id: sandbox, port: ports };
+                call(RUNTIME_CALL_MAX, client.port_forward(request)).await?.url
+            }
+        };
+        Ok(url)
+    }
+
     async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
@@ -265,5 +298,18 @@ impl Runtime for Cri {
         };
         let mut client = self.images.clone();
         Ok(call(PULL_MAX, client.pull_image(request)).await?.image_ref)
+    }
+
+    async fn remove_image(&self, id: &str) -> Result<()> {
+        let mut client = self.images.clone();
+        let request = v1::RemoveImageRequest { image: Some(convert::image_spec(id)) };
+        done(call(RUNTIME_CALL_MAX, client.remove_image(request)).await.map(drop))
+    }
+
+    async fn written(&self) -> Result<BTreeMap<String, DiskUse>> {
+        let mut client = self.runtime.clone();
+        let request = v1::ListContainerStatsRequest { filter: None };
+        let answer = call(RUNTIME_CALL_MAX, client.list_container_stats(request)).await?;
+        Ok(answer.stats.into_iter().filter_map(convert::written).collect())
     }
 }

@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 
 use super::{
     Auth, Container, ContainerSpec, ExecOutput, Health, Image, Observed, PodRecord, Result,
-    RunState, Runtime, RuntimeError, Sandbox, SandboxSpec, Version, label,
+    RunState, Runtime, RuntimeError, Sandbox, SandboxSpec, Version, label, stream,
 };
+use crate::stats::disk::DiskUse;
 
 /// First address of the range simulated pods get theirs from.
 const FIRST_ADDRESS: u32 = u32::from_be_bytes([198, 18, 0, 0]);
@@ -216,6 +217,11 @@ impl Runtime for Memory {
         self.with_container(id, |_| ExecOutput::default())
     }
 
+    async fn stream(&self, _: &stream::Request) -> Result<String> {
+        let message = "a simulated node runs no processes".to_owned();
+        Err(RuntimeError::Refused { code: "Unimplemented", message })
+    }
+
     async fn reopen_log(&self, id: &str) -> Result<()> {
         self.with_container(id, |_| ())
     }
@@ -230,5 +236,13 @@ impl Runtime for Memory {
 
     async fn pull(&self, name: &str, _: Option<&Auth>) -> Result<String> {
         Ok(name.to_owned())
+    }
+
+    async fn remove_image(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    async fn written(&self) -> Result<BTreeMap<String, DiskUse>> {
+        Ok(BTreeMap::new())
     }
 }

@@ -7,9 +7,12 @@
 mod convert;
 pub mod cri;
 pub mod memory;
+pub mod stream;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use crate::stats::disk::DiskUse;
 
 /// Label keys under which pods and containers are found again after a restart of the agent.
 pub mod label {
@@ -191,6 +194,8 @@ pub struct Image {
     pub uid: Option<i64>,
     /// The user name it runs as, if it names one.
     pub user: String,
+    /// Whether the runtime needs it itself.
+    pub is_pinned: bool,
 }
 
 /// Credentials for a registry.
@@ -419,6 +424,8 @@ pub struct ContainerSpec {
     pub security: Security,
     /// Namespaces, the sandbox's.
     pub sharing: Sharing,
+    /// The id of the container whose processes it sees; empty for its own.
+    pub processes_of: String,
 }
 
 /// A container runtime.
@@ -453,6 +460,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_container(&self, id: &str) -> Result<()>;
     /// Runs a command in a container and waits for it.
     async fn exec(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
+    /// The URL at which the runtime serves a conversation with a container, once.
+    async fn stream(&self, what: &stream::Request) -> Result<String>;
     /// Tells the runtime that a container's log was moved away.
     async fn reopen_log(&self, id: &str) -> Result<()>;
     /// An image in the store, by name or id.
@@ -461,4 +470,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn images(&self) -> Result<Vec<Image>>;
     /// Fetches an image; gives its id.
     async fn pull(&self, name: &str, auth: Option<&Auth>) -> Result<String>;
+    /// Forgets an image.
+    async fn remove_image(&self, id: &str) -> Result<()>;
+    /// What running containers have written to their own file systems, by id.
+    async fn written(&self) -> Result<BTreeMap<String, DiskUse>>;
 }

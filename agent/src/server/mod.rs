@@ -1,4 +1,4 @@
-//! The node's HTTPS server: container logs, the pods of the node, health.
+//! The node's HTTPS server: container logs, the pods of the node, what they use, health.
 //!
 //! Owns: TLS, who may ask, the paths. Must not know: how pods are run. A newcomer's trap: the TLS
 //! handshake lets clients without a certificate in, so that they get a 401 they can read; a
@@ -6,8 +6,10 @@
 // Differs from Kubernetes: authorization is by name here (the apiserver's client certificate or
 // group system:masters), not by asking the apiserver with a SubjectAccessReview.
 
+mod figures;
 pub mod logs;
 mod rotation;
+mod streams;
 mod tls;
 
 use std::convert::Infallible;
@@ -23,6 +25,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_base::net::Heard;
 use kijabi_base::tasks::Shutdown;
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
@@ -34,6 +37,7 @@ pub(crate) use self::rotation::rotate_logs;
 use self::tls::Client;
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX, SERVER_CONNECTIONS_MAX};
 use crate::pod::Shared;
+use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod::plan::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, time};
@@ -79,6 +83,9 @@ impl Bound {
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 continue;
             };
+            // A silent connection from a machine without power would keep its place for ever.
+            let _ = set_socket_keepalive(&stream, true);
+            let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared) = (self.acceptor.clone(), shared.clone());
             kijabi_base::tasks::spawn_until("node-server", shutdown.clone(), async move {
                 let _place = place;
@@ -147,10 +154,19 @@ async fn answer(
             let query = request.uri().query().unwrap_or_default();
             container_logs(shared, namespace, pod, container, query).await
         }
-        (_, [what @ ("exec" | "attach" | "portForward" | "run"), ..]) => {
-            text(StatusCode::NOT_IMPLEMENTED, format!("{what} is not implemented by this node yet"))
+        (&Method::GET | &Method::POST, ["exec" | "attach", namespace, pod, container]) => {
+            let what = parts.first().copied().unwrap_or_default();
+            streams::process(shared, what, [namespace, pod, container], request).await
         }
-        (method, ["healthz" | "pods" | "containerLogs", ..]) if method != Method::GET => {
+        (&Method::GET | &Method::POST, ["portForward", namespace, pod]) => {
+            streams::ports(shared, namespace, pod, request).await
+        }
+        (&Method::GET, ["stats", "summary"] | ["metrics", "resource" | "cadvisor"]) => {
+            figures::answer(shared, &path, request.uri().query().unwrap_or_default()).await
+        }
+        (method, ["healthz" | "pods" | "containerLogs" | "stats" | "metrics", ..])
+            if method != Method::GET =>
+        {
             text(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed")
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found"),
@@ -221,8 +237,9 @@ async fn container_logs(
 }
 
 fn has_container(pod: &Pod, container: &str) -> bool {
-    let containers = app_containers(pod).iter().chain(init_containers(pod));
-    containers.into_iter().any(|it| it.name == container)
+    let ephemeral = ephemeral_containers(pod);
+    let mut containers = app_containers(pod).iter().chain(init_containers(pod)).chain(&ephemeral);
+    containers.any(|it| it.name == container)
 }
 
 /// The run of a container whose log is wanted.
@@ -272,9 +289,10 @@ fn stream_log(
 
 fn waiting_reason(pod: &Pod, container: &str) -> String {
     let status = pod.status.as_ref();
-    let statuses = status
-        .into_iter()
-        .flat_map(|it| it.container_statuses.iter().chain(&it.init_container_statuses).flatten());
+    let statuses = status.into_iter().flat_map(|it| {
+        let all = it.container_statuses.iter().chain(&it.init_container_statuses);
+        all.chain(&it.ephemeral_container_statuses).flatten()
+    });
     statuses
         .filter(|it| it.name == container)
         .find_map(|it| it.state.as_ref()?.waiting.as_ref()?.reason.clone())

@@ -17,13 +17,18 @@ use crate::runtime::RunState;
 /// How often sizes are looked at (the kubelet's `containerLogMonitorInterval`).
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
+/// How often while a container writes so much that it could fill the disk in between.
+const FLOOD_LOOK_EVERY: Duration = Duration::from_secs(1);
+
 /// Rotates logs until `shutdown`.
 pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
+    let mut wait = LOOK_EVERY;
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(wait) => {}
         }
+        wait = LOOK_EVERY;
         let (Some(volumes), Ok(pods)) = (&shared.volumes, shared.runtime.list().await) else {
             continue;
         };
@@ -35,13 +40,19 @@ pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
                 if size < LOG_BYTES_MAX {
                     continue;
                 }
+                if size > LOG_BYTES_MAX * LOG_FILES_MAX as u64 {
+                    wait = FLOOD_LOOK_EVERY;
+                }
                 let moved = move_aside(&path, kijabi_base::clock::wall_ms());
                 let reopened = shared.runtime.reopen_log(&it.id).await;
                 if let (Err(error), _) = (moved, &reopened) {
                     tracing::warn!(path = %path.display(), %error, "a log was not rotated");
                 }
-                if let Err(error) = reopened {
-                    tracing::warn!(path = %path.display(), %error, "a log was not reopened");
+                match reopened {
+                    Ok(()) => drop_excess(&path),
+                    Err(error) => {
+                        tracing::warn!(path = %path.display(), %error, "a log was not reopened");
+                    }
                 }
             }
         }
@@ -79,9 +90,39 @@ fn rotated(path: &Path) -> Vec<PathBuf> {
     files.into_iter().map(|(_, path)| path).collect()
 }
 
+/// Deletes the oldest files as long as all together are larger than they may be: one that grew by
+/// gigabytes between two looks must not stay for its turn.
+fn drop_excess(path: &Path) {
+    let all_max = LOG_BYTES_MAX * LOG_FILES_MAX as u64;
+    let old = rotated(path);
+    let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |it| it.len());
+    let mut sum: u64 = old.iter().map(size).sum();
+    for one in old {
+        if sum <= all_max {
+            return;
+        }
+        sum -= size(&one);
+        let _ = std::fs::remove_file(one);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_grew_too_much_does_not_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("0.log");
+        for (stamp, size) in [(1, 1), (2, 10 << 30), (3, 2)] {
+            let file = std::fs::File::create(&log).unwrap();
+            file.set_len(size).unwrap();
+            move_aside(&log, stamp).unwrap();
+        }
+        drop_excess(&log);
+        let kept: Vec<_> = rotated(&log).iter().map(|it| it.metadata().unwrap().len()).collect();
+        assert_eq!(kept, [2]);
+    }
 
     #[test]
     fn the_newest_files_are_kept() {

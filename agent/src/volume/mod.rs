@@ -5,8 +5,12 @@
 //! every kind must be idempotent and must never empty what a container may be using.
 
 pub mod atomic;
+pub(crate) mod claim;
+mod csi;
+pub(crate) mod folders;
 mod mounted;
 mod owners;
+mod ownership;
 pub mod payload;
 pub mod sub_path;
 mod tokens;
@@ -17,8 +21,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
+use kijabi_base::tasks::Shutdown;
 use rustix::mount::MountFlags;
 
+use self::claim::Claims;
+use self::folders::Folders;
 pub(crate) use self::mounted::Mounted;
 use self::owners::Owners;
 use self::payload::Ingredients;
@@ -26,6 +33,7 @@ use self::tokens::Tokens;
 use crate::api::ObjectSource;
 use crate::containerd::Paths;
 use crate::containerd::teardown::{mounts_below, unmount_below};
+use crate::csi::Drivers;
 use crate::pod::fields::Around;
 use crate::quantity::units;
 
@@ -36,6 +44,7 @@ pub struct Volumes {
     logs: PathBuf,
     tokens: Arc<Tokens>,
     objects: Arc<mounted::Objects>,
+    claims: Claims,
 }
 
 /// Why a volume could not be set up.
@@ -52,19 +61,37 @@ pub struct VolumeError {
 pub type Places = BTreeMap<String, PathBuf>;
 
 impl Volumes {
-    /// The volumes of the agent with these paths.
-    pub fn new(paths: &Paths) -> Self {
+    /// The volumes of the agent of `node` with these paths. CSI drivers find theirs below `kubelet_dir`.
+    pub fn new(paths: &Paths, node: &str, kubelet_dir: PathBuf) -> Self {
         Self {
             pods: paths.pods.clone(),
             logs: paths.logs.clone(),
             tokens: Arc::default(),
             objects: Arc::default(),
+            claims: Claims::new(
+                Folders::new(paths.volumes.clone(), node),
+                Drivers::new(kubelet_dir, node),
+            ),
         }
+    }
+
+    /// Registers CSI drivers as they come and go; with a client, the node's CSINode names them.
+    pub fn follow_drivers(
+        &self,
+        client: Option<kube::Client>,
+        shutdown: Shutdown,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        self.claims.drivers.clone().run(client, shutdown)
     }
 
     /// Begins to watch the ConfigMaps and Secrets that a pod mounts.
     pub(crate) fn watch(&self, pod: &Pod, source: &dyn ObjectSource) -> Mounted {
         self.objects.of(pod, source)
+    }
+
+    /// The folder of all pods, whose file system is the one that they fill.
+    pub fn folder(&self) -> &Path {
+        &self.pods
     }
 
     /// The folder of a pod.
@@ -131,6 +158,9 @@ impl Volumes {
         }
         let group = from.owners.group;
         let folder = self.make_pod_folder(uid).map_err(|error| error.to_string())?;
+        if Claims::has(volume) {
+            return self.claims.place(from.pod, volume, &folder, from.source).await;
+        }
         let place = |kind: &str| {
             folder.join("volumes").join(format!("kubernetes.io~{kind}")).join(&volume.name)
         };
@@ -181,14 +211,17 @@ impl Volumes {
     pub async fn tear_down(&self, uid: &str) -> Result<(), String> {
         self.tokens.forget(uid);
         let folder = self.pod_folder(uid);
-        blocking(move || {
+        let removed = blocking(move || {
             if !folder.exists() {
                 return Ok(());
             }
             unmount_below(&folder).map_err(|error| error.to_string())?;
             std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())
         })
-        .await
+        .await;
+        removed?;
+        // Parts of these volumes were mounted below the folder.
+        self.claims.give_back(uid).await
     }
 
     /// Deletes a pod's logs.

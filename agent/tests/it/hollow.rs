@@ -30,6 +30,9 @@ fn node(api: &Arc<FakeApi>, pods_max: u32, shutdown: &Shutdown) -> tokio::task::
         volumes: None,
         pulls: tokio::sync::Semaphore::new(4),
         known: Known::default(),
+        stats: kijabi_agent::stats::Stats::default(),
+        orders: kijabi_agent::eviction::Orders::default(),
+        isolation: None,
     });
     kijabi_base::tasks::spawn("node", kijabi_agent::pod::run(shared, shutdown.clone()))
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests may")]
 
+mod csi;
 mod files;
 mod hollow;
 mod pods;

@@ -59,7 +59,8 @@ async fn only_the_clusters_clients_may_ask_and_logs_are_whole() {
     assert_eq!(code("/containerLogs/default/none/c").await, 404);
     assert_eq!(code("/containerLogs/default/../../etc/passwd").await, 404);
     assert_eq!(code(&format!("{log}?tailLines=x")).await, 422);
-    assert_eq!(code("/exec/default/talk/c?command=ls").await, 501);
+    assert_eq!(code("/exec/default/talk/c?command=ls").await, 400);
+    assert_eq!(code("/exec/default/none/c?command=ls&output=1").await, 404);
     assert_eq!(code("/debug/pprof/").await, 404);
     let (_, pods) = get(Some(&apiserver), "/pods").await.unwrap();
     let pods: serde_json::Value = serde_json::from_str(&pods).unwrap();

@@ -14,7 +14,8 @@ use kijabi_base::tasks::{self, Shutdown};
 
 use crate::admission::{Allocator, Chain, Objects, Policies};
 use crate::aggregation::{self, Aggregation, Remotes};
-use crate::allocate::{Repair, Services};
+use crate::allocate::{Ranges, Repair, Services};
+use crate::audit::Audit;
 use crate::authn::Authenticator;
 use crate::authn::jwt::{BadKey, TokenKeys};
 use crate::authn::token::Tokens;
@@ -22,24 +23,29 @@ use crate::authz::view::{self, Policy};
 use crate::authz::{Authorizer, defaults};
 use crate::bootstrap::Bootstrap;
 use crate::config::Config;
+use crate::configuration::BadConfiguration;
+use crate::connect::Connections;
 use crate::definitions::Definitions;
 use crate::discovery::Discovery;
 use crate::exchange::ResourceHandler;
 use crate::filters::{Filters, InFlight};
+use crate::flowcontrol::{FlowControl, Table};
 use crate::handler::Handlers;
 use crate::health::{Check, Health};
 use crate::issuer::Issuer;
 use crate::logs::Logs;
 use crate::loopback::Loopback;
 use crate::metrics::Metrics;
+use crate::nodes::Nodes;
 use crate::openapi::OpenApi;
 use crate::pki::{Pki, PkiError, PkiOptions};
 use crate::registry::Registry;
 use crate::router::Router;
 use crate::server;
-use crate::storage::{Client, StoreError};
+use crate::storage::{Client, Encryption, StoreError};
 use crate::tls::{ServerTls, TlsError};
 use crate::type_checks;
+use crate::usage::Usage;
 use crate::version::GIT_VERSION;
 
 /// How often it is looked whether the caches are filled.
@@ -71,6 +77,9 @@ pub enum StartError {
     /// The metrics cannot be registered.
     #[error("metrics: {0}")]
     Metrics(#[from] prometheus::Error),
+    /// A configuration file cannot be used.
+    #[error(transparent)]
+    Configuration(#[from] BadConfiguration),
     /// The range of service addresses has no first address.
     #[error("service range {0} is too small")]
     ServiceRange(crate::config::Ipv4Cidr),
@@ -98,7 +107,12 @@ impl ApiServer {
             &config.pki_dir,
             &pki_options(&config, local_addr.port(), IpAddr::V4(service_address)),
         )?);
-        let tls = ServerTls::new(&pki)?;
+        let authentication = &config.authentication;
+        let proxy_ca = match &authentication.request_header_ca_file {
+            Some(path) => read(path)?,
+            None => pki.front_proxy().ca_pem.clone(),
+        };
+        let tls = ServerTls::new(&pki, &proxy_ca, &authentication.request_headers)?;
         let shutdown = Shutdown::new();
         let backend = Backend::new(&config, &pki, &shutdown)?;
         let loopback = Loopback::new(backend.resources.clone());
@@ -114,13 +128,19 @@ impl ApiServer {
         };
         let definitions = Definitions::new(backend.registry.clone(), loopback.clone());
         let served = definitions.served();
-        let filters = filters(&config, &pki, &backend, &bootstrap, &served, &shutdown)?;
+        let filters = filters(&config, &backend, &bootstrap, &served, &shutdown)?;
         let filters = Arc::new(filters);
         tasks::spawn("definitions", definitions.run(shutdown.child()));
         let checks = type_checks::run(backend.registry.clone(), loopback.clone(), shutdown.child());
         tasks::spawn("policy-type-checks", checks);
         backend.aggregation.run(&loopback, pki.front_proxy(), pki.ca_pem(), &shutdown);
-        let Backend { registry, services, .. } = backend;
+        let Backend { registry, services, flows, ranges, .. } = backend;
+        let upkeep = ranges.run(registry.clone(), loopback.clone(), shutdown.child());
+        tasks::spawn("service-ranges", upkeep);
+        tasks::spawn("seats", FlowControl::run(flows, shutdown.child()));
+        let levels =
+            FlowControl::keep_objects(registry.clone(), loopback.clone(), shutdown.child());
+        tasks::spawn("priority-levels", levels);
         let repair = Repair::new(services, registry.clone());
         tasks::spawn("service-repair", repair_when_filled(registry, repair, shutdown.child()));
         let bootstrapping = tasks::spawn("bootstrap", bootstrap.run(shutdown.child()));
@@ -171,16 +191,28 @@ struct Backend {
     aggregation: Aggregation,
     registry: Arc<Registry>,
     services: Services,
+    nodes: Nodes,
     resources: Arc<dyn ResourceHandler>,
-    tokens: Arc<Tokens>,
+    authenticator: Authenticator,
+    admission: Chain,
     authorizer: Authorizer,
     issuer: Issuer,
+    flows: Arc<Table>,
+    ranges: Arc<Ranges>,
 }
 
 impl Backend {
     fn new(config: &Config, pki: &Pki, shutdown: &Shutdown) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
-        let registry = Registry::new(Client::connect(&config.etcd_endpoints)?, shutdown.child())?;
+        let file = config.encryption_provider_config.as_deref();
+        let encryption = file.map(Encryption::read).transpose()?;
+        if let Some(encryption) =
+            encryption.clone().filter(|_| config.encryption_provider_config_reloads)
+        {
+            tasks::spawn("encryption", encryption.follow(shutdown.child()));
+        }
+        let client = Client::connect(&config.etcd_endpoints)?.encrypted(encryption);
+        let registry = Registry::new(client, shutdown.child())?;
         let policy = Policy::new(view::KINDS.len());
         for plural in view::KINDS {
             registry.keep(defaults::GROUP, plural, policy.view_of(plural));
@@ -189,35 +221,61 @@ impl Backend {
         for (group, plural, view) in policies.views() {
             registry.keep(group, plural, view);
         }
+        let flows = Table::new(config.read_only_in_flight_max + config.mutating_in_flight_max);
+        for (group, plural, view) in flows.views() {
+            registry.keep(group, plural, view);
+        }
+        let ranges = Ranges::new(config.service_cidr);
+        let (group, plural, view) = ranges.view();
+        registry.keep(group, plural, view);
         let remotes = Remotes::new(pki.front_proxy().client.clone());
         registry.keep(aggregation::GROUP, aggregation::PLURAL, remotes.clone());
         let aggregation = Aggregation::new(registry.clone(), remotes);
         registry.run();
         let objects: Arc<dyn Objects> = registry.clone();
         let authorizer = Authorizer::new(objects.clone(), policy);
-        let services =
-            Services::new(registry.client().clone(), config.service_cidr, config.node_ports);
+        let services = Services::new(registry.client().clone(), ranges.clone(), config.node_ports);
         let pools: Vec<Arc<dyn Allocator>> = vec![Arc::new(services.clone())];
-        let chain = Chain::standard(&objects, &authorizer, &policies, pools);
+        let admission = Chain::standard(&objects, &authorizer, &policies, pools);
         let issuers = config.issuers();
         let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
-        let tokens = Arc::new(Tokens::new(keys, issuers, objects));
+        let tokens = Arc::new(Tokens::new(keys, issuers, objects.clone()));
+        let settings = &config.authentication;
+        let (bearers, anonymous) = settings.bearers(tokens, config.anonymous_auth, &objects)?;
+        bearers.prepare(shutdown);
+        let bearers = Arc::new(bearers);
+        let proxies = settings.request_headers.clone();
+        let nodes = Nodes::new(registry.clone(), pki, config.allow_loopback_nodes)?;
         let resources = Arc::new(Handlers::with_identities(
             registry.clone(),
-            chain,
-            tokens.clone(),
+            admission.clone(),
+            bearers.clone(),
             authorizer.clone(),
+            Usage::new(registry.clone(), nodes.clone()),
         ));
-        Ok(Self { aggregation, registry, services, resources, tokens, authorizer, issuer })
+        Ok(Self {
+            aggregation,
+            registry,
+            services,
+            nodes,
+            resources,
+            authenticator: Authenticator::new(bearers, proxies, anonymous),
+            admission,
+            authorizer,
+            issuer,
+            flows,
+            ranges,
+        })
     }
+}
+
+fn read(path: &Path) -> Result<String, PkiError> {
+    let failed = |source| PkiError::File { path: path.to_owned(), source };
+    std::fs::read_to_string(path).map_err(failed)
 }
 
 /// The keys of service-account tokens: those beside the certificates, and those of the settings.
 fn token_keys(config: &Config, pki: &Pki) -> Result<TokenKeys, StartError> {
-    let read = |path: &Path| {
-        let failed = |source| PkiError::File { path: path.to_owned(), source };
-        std::fs::read_to_string(path).map_err(failed)
-    };
     let mut keys = match &config.service_account_signing_key_file {
         Some(path) => TokenKeys::new(&read(path)?)?,
         None => TokenKeys::new(pki.token_key_pem())?,
@@ -232,7 +290,6 @@ fn token_keys(config: &Config, pki: &Pki) -> Result<TokenKeys, StartError> {
 
 fn filters(
     config: &Config,
-    pki: &Pki,
     backend: &Backend,
     bootstrap: &Bootstrap,
     definitions: &Arc<AtomicBool>,
@@ -245,16 +302,25 @@ fn filters(
     let metrics = Arc::new(metrics);
     let server_address = SocketAddr::new(bootstrap.address, bootstrap.port).to_string();
     let registry = &backend.registry;
+    let nodes = &backend.nodes;
     Ok(Filters {
-        authenticator: Authenticator::new(backend.tokens.clone(), config.anonymous_auth),
+        authenticator: backend.authenticator.clone(),
         authorizer: backend.authorizer.clone(),
-        in_flight: InFlight::new(config.read_only_in_flight_max, config.mutating_in_flight_max),
+        audit: Audit::open(&config.audit)?,
+        flow: FlowControl::new(backend.flows.clone(), backend.registry.clone()),
+        in_flight: InFlight::default(),
         metrics: metrics.clone(),
         router: Router {
             kinds: registry.clone(),
             aggregation: backend.aggregation.clone(),
             resources: backend.resources.clone(),
-            logs: Logs::new(registry.clone(), pki, config.allow_loopback_nodes)?,
+            logs: Logs::new(nodes.clone(), shutdown.clone()),
+            connections: Connections::new(
+                registry.clone(),
+                nodes.clone(),
+                backend.admission.clone(),
+                backend.authorizer.clone(),
+            ),
             discovery: Discovery::new(&server_address),
             openapi,
             issuer: backend.issuer.clone(),

@@ -7,6 +7,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
+use crate::audit::AuditConfig;
+use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
 
 /// The settings of one API server.
@@ -50,6 +52,14 @@ pub struct Config {
     pub read_only_in_flight_max: usize,
     /// Most mutating requests at a time.
     pub mutating_in_flight_max: usize,
+    /// How users are known, beside certificates and tokens of service accounts.
+    pub authentication: AuthenticationConfig,
+    /// The audit log.
+    pub audit: AuditConfig,
+    /// Which objects are encrypted in the store, and with which keys: a file.
+    pub encryption_provider_config: Option<PathBuf>,
+    /// Whether that file is read again when it changes.
+    pub encryption_provider_config_reloads: bool,
 }
 
 impl Default for Config {
@@ -72,6 +82,10 @@ impl Default for Config {
             allow_loopback_nodes: false,
             read_only_in_flight_max: 400,
             mutating_in_flight_max: 200,
+            authentication: AuthenticationConfig::default(),
+            audit: AuditConfig::default(),
+            encryption_provider_config: None,
+            encryption_provider_config_reloads: false,
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::registry::Registry;
 use crate::status::ApiError;
 
 // Differs from Kubernetes: what a webhook converts is the object alone. Managed fields keep the paths of
-// the version in which they were written, and field selectors look at what is stored.
+// the version in which they were written.
 /// How long a webhook may take for some objects.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Webhooks to which connections are kept.
@@ -66,12 +66,12 @@ impl Key {
 }
 
 impl Converted {
-    fn get(&self, key: &Key) -> Option<Value> {
-        serde_json::from_slice(self.objects.get(key)?).ok()
+    /// An object as it was written: whoever asks reads it after the lock is free.
+    fn get(&self, key: &Key) -> Option<Bytes> {
+        self.objects.get(key).cloned()
     }
 
-    fn put(&mut self, key: Key, object: &Value) {
-        let bytes = Bytes::from(object.to_string());
+    fn put(&mut self, key: Key, bytes: Bytes) {
         self.bytes += bytes.len();
         if let Some(before) = self.objects.insert(key.clone(), bytes) {
             self.bytes -= before.len();
@@ -178,7 +178,8 @@ impl Registry {
             if object["apiVersion"] == api_version {
                 continue;
             }
-            match known.lock().get(&Key::new(conversion, object, api_version)) {
+            let found = known.lock().get(&Key::new(conversion, object, api_version));
+            match found.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
                 Some(converted) => *object = converted,
                 None => missing.push(at),
             }
@@ -191,7 +192,8 @@ impl Registry {
             originals.iter().map(|one| Key::new(conversion, one, api_version)).collect();
         let converted = self.ask(conversion, api_version, &originals).await?;
         for ((at, key), object) in missing.into_iter().zip(keys).zip(converted) {
-            known.lock().put(key, &object);
+            let bytes = Bytes::from(object.to_string());
+            known.lock().put(key, bytes);
             objects[at] = object;
         }
         Ok(objects)

@@ -136,7 +136,11 @@ impl Definitions {
         }
         if is_new {
             let kinds = self.made.values().flat_map(|(_, kinds)| kinds).cloned();
-            self.registry.serve(kinds.collect())?;
+            if let Err(error) = self.registry.serve(kinds.collect()) {
+                // Nothing of it is served, so all of it is new the next time.
+                self.made.clear();
+                return Err(error.into());
+            }
         }
         Ok(())
     }

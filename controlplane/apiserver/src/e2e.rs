@@ -12,6 +12,7 @@ mod joining;
 mod kubeadm;
 mod policies;
 mod rbac;
+mod security;
 mod webhooks;
 mod wire;
 
@@ -266,9 +267,9 @@ async fn a_node_agent_changes_its_own_node_only() {
         (code, status["message"].as_str().unwrap()),
         (403, r#"nodes "w2" is forbidden: node "w1" is not allowed to modify node "w2""#)
     );
-    assert_eq!(agent.get("/api/v1/pods").await.0, 403);
-    let own_pods = "/api/v1/pods?fieldSelector=spec.nodeName%3Dw1";
-    assert_eq!(agent.get(own_pods).await.0, 200);
+    // Network policies mean pods of all nodes; what those read is their own affair.
+    assert_eq!(agent.get("/api/v1/pods").await.0, 200);
+    assert_eq!(agent.get("/api/v1/secrets").await.0, 403);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 //!
 //! Owns: the types of that seam. Must not know: sockets or storage. A newcomer's trap: warnings are
 //! collected beside the answer, because a handler may find them before it knows its answer; the
-//! filter chain turns them into `Warning` headers. Audit annotations go the same way, into the log.
+//! filter chain turns them into `Warning` headers. What the audit log wants goes the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,6 +61,20 @@ pub struct Warnings(Arc<Mutex<Remarks>>);
 struct Remarks {
     warnings: Vec<String>,
     annotations: BTreeMap<String, String>,
+    audited: Audited,
+    requested: Option<Value>,
+}
+
+/// How much of what a client sends is kept for the audit log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Audited {
+    /// Nothing.
+    #[default]
+    Not,
+    /// What the object is called.
+    Metadata,
+    /// All of it.
+    Object,
 }
 
 impl Warnings {
@@ -76,6 +90,35 @@ impl Warnings {
     /// All warnings, in order, leaving none.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().warnings)
+    }
+
+    /// Says how much the audit log wants to know.
+    pub(crate) fn audit(&self, audited: Audited) {
+        self.0.lock().audited = audited;
+    }
+
+    /// Whether the request is logged.
+    pub(crate) fn is_audited(&self) -> bool {
+        self.0.lock().audited != Audited::Not
+    }
+
+    /// Remarks what the client has sent.
+    pub(crate) fn requested(&self, object: &Value) {
+        let mut remarks = self.0.lock();
+        remarks.requested = match remarks.audited {
+            Audited::Not => return,
+            Audited::Metadata => {
+                let named = |field: &str| (field.to_owned(), object["metadata"][field].clone());
+                let names = ["namespace", "name", "uid", "resourceVersion"].map(named);
+                Some(serde_json::json!({"metadata": serde_json::Map::from_iter(names)}))
+            }
+            Audited::Object => Some(object.clone()),
+        };
+    }
+
+    /// What the client has sent, as far as it was wanted.
+    pub(crate) fn take_requested(&self) -> Option<Value> {
+        self.0.lock().requested.take()
     }
 
     /// Adds an audit annotation. The first value of a key stays.

@@ -83,3 +83,14 @@ pub const ESCALATION_RIGHTS_MAX: usize = 20_000;
 pub const BOOTSTRAP_WRITES: usize = 256;
 /// How often the charges of a namespace are written anew when others change its quotas meanwhile.
 pub const QUOTA_TRIES_MAX: usize = 64;
+/// Conversations with pods at one time, such as those of `kubectl exec`; each is a connection to a client
+/// and one to a node.
+pub const STREAMS_MAX: usize = 4_096;
+/// Largest message that a WebSocket client may send in such a conversation.
+pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Longest tag of a page whose links are changed.
+pub const HTML_TAG_BYTES_MAX: usize = 8 * 1024;
+/// Nodes that are asked at one time what they use.
+pub const NODES_ASKED_MAX: usize = 64;
+/// Largest answer of a node about what it uses.
+pub const SUMMARY_BYTES_MAX: usize = 16 << 20;

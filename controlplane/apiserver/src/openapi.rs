@@ -13,7 +13,7 @@ use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES, HeaderMap, HeaderValue, IF_NONE_MATCH,
     LOCATION, VARY,
 };
-use kijabi_base::clock;
+use kijabi_base::{clock, tasks};
 use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::KindRef;
 use kijabi_meta::openapi::{
@@ -67,6 +67,23 @@ impl OpenApi {
     /// Makes the documents now; takes a moment of computing.
     pub fn prepare(&self, kinds: &Arc<Catalogue>) {
         self.documents(kinds).v2();
+    }
+
+    /// Makes what [`OpenApi::answer`] needs for `path`, on a thread where it holds up nobody.
+    pub async fn ready(self: &Arc<Self>, kinds: &Arc<Catalogue>, path: &str) {
+        if !path.starts_with("/openapi/v") {
+            return;
+        }
+        let (this, kinds, is_v2) = (self.clone(), kinds.clone(), path == "/openapi/v2");
+        let making = tasks::blocking(move || {
+            let documents = this.documents(&kinds);
+            if is_v2 {
+                documents.v2();
+            }
+        });
+        if let Err(error) = making.await {
+            tracing::error!(%error, "the OpenAPI documents cannot be made");
+        }
     }
 
     fn documents(&self, kinds: &Arc<Catalogue>) -> Arc<Documents> {

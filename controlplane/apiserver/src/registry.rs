@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::admission::{ObjectAt, Objects, Swapped};
+use crate::admission::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::cache::{Selection, View, WatchCache};
 use crate::convert::Conversions;
 use crate::limits::EVENT_TTL_SECONDS;
@@ -118,29 +118,31 @@ impl Registry {
             let identity = kind.custom.as_ref().map(|custom| custom.cache_identity());
             wanted.entry(kind.storage_prefix).or_insert((kind.clone(), identity));
         }
+        // What may fail comes first: then nothing has changed yet.
+        let mut fresh = BTreeMap::new();
+        for (prefix, (kind, identity)) in &wanted {
+            let progress = Arc::clone(&self.asks_progress);
+            let kind = KindRef::Custom(kind.clone());
+            let cache = WatchCache::new(kind, self.client.clone(), progress)?;
+            let identity = identity.clone();
+            fresh.insert(*prefix, Running { cache, stop: self.shutdown.child(), identity });
+        }
         let mut gone = Vec::new();
         {
             let mut caches = self.caches.write();
             caches.retain(|prefix, running| {
-                let stays = running.identity.is_none()
-                    || wanted
-                        .get(prefix)
-                        .is_some_and(|(_, identity)| *identity == running.identity);
+                let same = |fresh: &Running| fresh.identity == running.identity;
+                let stays = running.identity.is_none() || fresh.get(prefix).is_some_and(same);
                 if !stays {
                     gone.push((running.cache.clone(), running.stop.clone()));
                 }
                 stays
             });
-            for (prefix, (kind, identity)) in wanted {
-                let std::collections::btree_map::Entry::Vacant(vacant) = caches.entry(prefix)
-                else {
-                    continue;
-                };
-                let progress = Arc::clone(&self.asks_progress);
-                let cache = WatchCache::new(KindRef::Custom(kind), self.client.clone(), progress)?;
-                let running = Running { cache, stop: self.shutdown.child(), identity };
-                running.run();
-                vacant.insert(running);
+            for (prefix, running) in fresh {
+                caches.entry(prefix).or_insert_with(|| {
+                    running.run();
+                    running
+                });
             }
             *self.catalogue.write() = Arc::new(Catalogue::with(custom));
         }
@@ -370,6 +372,20 @@ impl Objects for Registry {
                     Swapped::Changed(record.map(|record| record.object()).transpose()?)
                 }
             })
+        })
+    }
+
+    fn slices_of<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let kind = Self::kind_named("discovery.k8s.io", "endpointslices")?;
+            let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
+            let all = snapshot.entries.iter();
+            let own = all.filter(|slice| slice.label(SERVICE_NAME) == Some(service));
+            Ok(own.map(|slice| Arc::new(slice.object())).collect())
         })
     }
 

@@ -43,6 +43,17 @@ pub struct RequestInfo {
     pub parts: Vec<String>,
     /// The query.
     pub query: Query,
+    /// What another server is asked for, by a `proxy` subresource.
+    pub proxied: Proxied,
+}
+
+/// What follows `proxy` in a target, as on the wire: it means what the other server takes it for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proxied {
+    /// The path, beginning with a slash, or empty.
+    pub path: String,
+    /// The query.
+    pub query: String,
 }
 
 /// The decoded query of a request, in order.
@@ -57,8 +68,17 @@ pub struct BadTarget(String);
 impl RequestInfo {
     /// Parses the target of a request. `path` and `query` are as on the wire.
     pub fn parse(method: &Method, path: &str, query: Option<&str>) -> Result<Self, BadTarget> {
+        let (path, proxied) = match proxied_from(path) {
+            Some(at) => {
+                let (path, rest) = path.split_at(at);
+                let query = query.unwrap_or_default().to_owned();
+                (path, Proxied { path: rest.to_owned(), query })
+            }
+            None => (path, Proxied::default()),
+        };
         let segments = decode_segments(path)?;
         let mut info = Self {
+            proxied,
             path: format!("/{}", segments.join("/")),
             verb: method_verb(method),
             query: Query::parse(query.unwrap_or_default()),
@@ -202,6 +222,17 @@ impl Query {
 /// Whether `name` can be one segment of a path or a key.
 pub fn is_path_segment(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%', '\0'])
+}
+
+/// Where the path begins that a `proxy` subresource hands on.
+fn proxied_from(path: &str) -> Option<usize> {
+    let segments: Vec<&str> = path.split('/').take(8).collect();
+    let front = match *segments.as_slice() {
+        ["", "api", _, "namespaces", _, "pods" | "services", _, "proxy"] => 8,
+        ["", "api", _, "nodes", _, "proxy", ..] => 6,
+        _ => return None,
+    };
+    Some(segments.iter().take(front).map(|one| one.len() + 1).sum::<usize>() - 1)
 }
 
 fn method_verb(method: &Method) -> &'static str {
@@ -372,6 +403,22 @@ mod tests {
         let long = format!("/api/v1/nodes/{}", "n".repeat(254));
         assert!(parse(Method::GET, &long).is_err());
         assert!(parse(Method::GET, &"/a".repeat(1_000)).is_err());
+    }
+
+    #[test]
+    fn what_a_proxy_hands_on_is_not_read() {
+        for (front, resource) in [
+            ("/api/v1/namespaces/g/services/https:s:web/proxy", "services/proxy"),
+            ("/api/v1/nodes/n:10250/proxy", "nodes/proxy"),
+        ] {
+            for rest in ["", "/", "//a%2fb/../c/"] {
+                let info = parse(Method::GET, &format!("{front}{rest}?x=%20&y")).unwrap();
+                assert_eq!((info.path.as_str(), info.full_resource().as_str()), (front, resource));
+                let want = Proxied { path: rest.into(), query: "x=%20&y".into() };
+                assert_eq!(info.proxied, want);
+            }
+        }
+        assert!(parse(Method::GET, "/api/v1/namespaces/g/pods/p/log//x").is_err());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use kijabi_meta::catalogue::Catalogue;
 use serde_json::json;
 
 use crate::aggregation::Aggregation;
+use crate::connect::Connections;
 use crate::discovery::Discovery;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response};
 use crate::health::Health;
@@ -33,6 +34,8 @@ pub struct Router {
     pub resources: Arc<dyn ResourceHandler>,
     /// Fetches logs.
     pub logs: Logs,
+    /// Leads into pods.
+    pub connections: Connections,
     /// What there is.
     pub discovery: Discovery,
     /// What objects look like.
@@ -70,6 +73,9 @@ impl Router {
         if (info.api_group.as_str(), info.full_resource().as_str()) == ("", "pods/log") {
             return self.logs.answer(request).await;
         }
+        if Connections::answers(info) {
+            return self.connections.answer(request).await;
+        }
         self.resources.handle(request).await
     }
 
@@ -87,6 +93,7 @@ impl Router {
             return response;
         }
         let (kinds, remote) = (self.kinds.catalogue(), self.aggregation.described());
+        self.openapi.ready(&kinds, path).await;
         let found = match path {
             "/" => Some(exchange::json(StatusCode::OK, &self.index(&kinds))),
             "/version" => Some(exchange::json(StatusCode::OK, &version())),

@@ -25,6 +25,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
+use crate::audit::ClientAddress;
 use crate::body::{BoxError, ReadOn};
 use crate::exchange::Response;
 use crate::filters::Filters;
@@ -136,7 +137,8 @@ impl Connections {
         // cheapest way to keep a server busy.
         let refused = Arc::new(Notify::new());
         let (may_close, close) = (*identity == PeerIdentity::None, refused.clone());
-        let answer = move |request: http::Request<Incoming>| {
+        let answer = move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(ClientAddress(from));
             let (filters, identity, close) = (filters.clone(), identity.clone(), close.clone());
             async move {
                 let response = filters.serve(&identity, request.map(ReadOn::wrap)).await;

@@ -23,6 +23,7 @@ use rustls::{
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::X509Certificate;
 
+use crate::authn::front_proxy::RequestHeaders;
 use crate::pki::{KeyCert, Pki};
 use crate::user::User;
 
@@ -48,6 +49,8 @@ pub enum PeerIdentity {
     },
     /// One that is not ours, or no longer, or not for clients.
     Refused,
+    /// A front proxy's, which may speak for others; and who it is itself.
+    Proxy(Box<Self>),
 }
 
 /// The server's side of TLS.
@@ -55,10 +58,23 @@ pub enum PeerIdentity {
 pub(crate) struct ServerTls {
     pub(crate) config: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
+    proxies: Proxies,
+}
+
+/// Which certificates are those of front proxies.
+#[derive(Clone, Debug)]
+struct Proxies {
+    verifier: Arc<dyn ClientCertVerifier>,
+    headers: Arc<RequestHeaders>,
 }
 
 impl ServerTls {
-    pub(crate) fn new(pki: &Pki) -> Result<Self, TlsError> {
+    /// `proxy_ca_pem` is the authority of front proxies.
+    pub(crate) fn new(
+        pki: &Pki,
+        proxy_ca_pem: &str,
+        headers: &RequestHeaders,
+    ) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let verifier = client_verifier(pki.client_ca_pem(), &provider)?;
         let (chain, key) = parse(pki.serving())?;
@@ -69,7 +85,11 @@ impl ServerTls {
             .with_single_cert(chain, key)
             .map_err(failed)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { config: Arc::new(config), verifier })
+        let proxies = Proxies {
+            verifier: client_verifier(proxy_ca_pem, &Arc::new(ring::default_provider()))?,
+            headers: Arc::new(headers.clone()),
+        };
+        Ok(Self { config: Arc::new(config), verifier, proxies })
     }
 
     /// The verdict on what the client showed in its handshake.
@@ -78,14 +98,24 @@ impl ServerTls {
             return PeerIdentity::None;
         };
         let now = UnixTime::since_unix_epoch(Duration::from_millis(clock::wall_ms()));
-        if let Err(error) = self.verifier.verify_client_cert(leaf, intermediates, now) {
-            tracing::debug!(%error, "client certificate refused");
+        let Ok((_, cert)) = x509_parser::parse_x509_certificate(leaf) else {
             return PeerIdentity::Refused;
+        };
+        let own = match self.verifier.verify_client_cert(leaf, intermediates, now) {
+            Ok(_) => identity_of(&cert, leaf),
+            Err(error) => {
+                tracing::debug!(%error, "the client authority has not signed this certificate");
+                PeerIdentity::Refused
+            }
+        };
+        let Proxies { verifier, headers } = &self.proxies;
+        let name = cert.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
+        if name.is_some_and(|name| headers.allows(name))
+            && verifier.verify_client_cert(leaf, intermediates, now).is_ok()
+        {
+            return PeerIdentity::Proxy(Box::new(own));
         }
-        match x509_parser::parse_x509_certificate(leaf) {
-            Ok((_, cert)) => identity_of(&cert, leaf),
-            Err(_) => PeerIdentity::Refused,
-        }
+        own
     }
 }
 
@@ -224,7 +254,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ours = Pki::ensure(&dir.path().join("a"), &PkiOptions::default()).unwrap();
         let foreign = Pki::ensure(&dir.path().join("b"), &PkiOptions::default()).unwrap();
-        let tls = ServerTls::new(&ours).unwrap();
+        let headers = RequestHeaders::default();
+        let tls = ServerTls::new(&ours, &ours.front_proxy().ca_pem, &headers).unwrap();
 
         let admin = ours.client("kubernetes-admin", Some("system:masters")).unwrap();
         let PeerIdentity::Verified { user, .. } = tls.identify(Some(&certs(&admin.cert_pem)))

@@ -3,6 +3,7 @@
 //! Owns: the status of ValidatingAdmissionPolicies. In Kubernetes this is a controller's work; here it is
 //! done where the kinds' schemas are. Each server does it; what they write is the same.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,8 +48,9 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     policies.wait_fresh(Revision(0)).await?;
     definitions.wait_fresh(Revision(0)).await?;
     let mut watcher = policies.watch(Start::Now, Selection::default())?;
+    let mut refused = BTreeMap::new();
     loop {
-        let is_settled = settle(&policies, &definitions, client).await?;
+        let is_settled = settle(&policies, &definitions, client, &mut refused).await?;
         tokio::select! {
             step = watcher.next() => match step {
                 Step::Events(_) | Step::InitialEnd => {}
@@ -60,11 +62,13 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     }
 }
 
-/// Checks the policies that have changed; `false` if that must be tried again.
+/// Checks the policies that have changed; `false` if that must be tried again. `refused` has those whose
+/// status was not taken, with their versions: the same will not be taken later.
 async fn settle(
     policies: &WatchCache,
     definitions: &WatchCache,
     client: &Loopback,
+    refused: &mut BTreeMap<String, Value>,
 ) -> Result<bool, ApiError> {
     let objects = |cache: &WatchCache| -> Result<Vec<Value>, ApiError> {
         let snapshot = cache.snapshot(&Selection::default())?;
@@ -73,7 +77,11 @@ async fn settle(
     let is_due = |policy: &Value| {
         policy["metadata"]["generation"].as_i64() > policy["status"]["observedGeneration"].as_i64()
     };
-    let due: Vec<Value> = objects(policies)?.into_iter().filter(is_due).collect();
+    let version = |policy: &Value| policy["metadata"]["resourceVersion"].clone();
+    let was_refused = |policy: &Value| refused.get(name(policy)) == Some(&version(policy));
+    let due = objects(policies)?.into_iter().filter(|one| is_due(one) && !was_refused(one));
+    let due: Vec<Value> = due.collect();
+    refused.retain(|known, _| policies.get("", known).is_ok_and(|found| found.is_some()));
     if due.is_empty() {
         return Ok(true);
     }
@@ -88,12 +96,20 @@ async fn settle(
             if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
         policy["status"]["typeChecking"] = checked;
         policy["status"]["observedGeneration"] = policy["metadata"]["generation"].clone();
-        let name = policy["metadata"]["name"].as_str().unwrap_or_default();
-        if let Err(refused) = client.update(&format!("{PATH}/{name}/status"), &policy).await {
-            // One that changed or went meanwhile comes again by itself.
-            is_settled &= matches!(refused.code, 404 | 409);
-            tracing::debug!(%refused, policy = name, "the status stays as it was");
+        let name = name(&policy);
+        if let Err(error) = client.update(&format!("{PATH}/{name}/status"), &policy).await {
+            match error.code {
+                // One that changed or went meanwhile comes again by itself.
+                404 | 409 => {}
+                429 | 500.. => is_settled = false,
+                _ => drop(refused.insert(name.to_owned(), version(&policy))),
+            }
+            tracing::debug!(%error, policy = name, "the status stays as it was");
         }
     }
     Ok(is_settled)
+}
+
+fn name(policy: &Value) -> &str {
+    policy["metadata"]["name"].as_str().unwrap_or_default()
 }

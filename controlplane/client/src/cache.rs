@@ -149,6 +149,13 @@ impl<K: Resource + 'static> Cache<K> {
             .collect()
     }
 
+    /// Whether a namespace has any of them.
+    pub fn has_any_in(&self, namespace: &str) -> bool {
+        let inner = self.inner.read();
+        let first = inner.objects.range(Key::new(namespace, "")..).next();
+        first.is_some_and(|(key, _)| key.namespace == namespace)
+    }
+
     /// The objects under `value` of the index `name`, ordered by key.
     pub fn indexed(&self, name: &str, value: &str) -> Vec<Arc<K>> {
         let inner = self.inner.read();

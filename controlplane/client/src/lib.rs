@@ -1,8 +1,9 @@
 //! What the controllers and the scheduler share as ordinary clients of the Kubernetes API.
 //!
 //! Owns: caches kept up to date by watches, the keyed work queue, leader election by Lease, the event
-//! recorder, the queues' metrics, and what node selectors mean. Must not know: any controller, or how the apiserver stores
-//! anything. A cache may lag behind what this process itself wrote; decide with that in mind.
+//! recorder, the queues' metrics, what node selectors mean, which volume suits a claim. Must not know:
+//! any controller, or how the apiserver stores anything. A cache may lag behind what this process itself
+//! wrote; decide with that in mind.
 
 pub mod cache;
 pub mod election;
@@ -10,11 +11,17 @@ pub mod events;
 pub mod limits;
 pub mod metrics;
 pub mod node_selector;
+pub mod quantity;
 pub mod queue;
 pub mod time;
+pub mod volumes;
 
 pub use cache::{Cache, Change, Key};
 pub use queue::WorkQueue;
+
+/// The annotation of a service that names the node which answers for its load balancer's address. The
+/// controller for load balancers writes it, the nodes' agents read it.
+pub const ANNOUNCED_BY: &str = "kijabi/announced-by";
 
 /// The message of an API error as users know it, without the rest of the status around it.
 pub fn message_of(error: &kube::Error) -> String {

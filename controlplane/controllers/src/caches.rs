@@ -13,19 +13,25 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{
     ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
 };
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, Pod, ReplicationController, ResourceQuota, Secret,
-    Service, ServiceAccount,
+    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::Cache;
 use kijabi_client::cache::{IndexFn, spawn_watch};
+use kijabi_client::volumes::{class_of_claim, class_of_volume, volume_of};
 use kijabi_credentials::token;
 use kube::runtime::watcher::Config;
 use kube::{Api, Client, Resource};
@@ -34,7 +40,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::owner::{controller_of, controller_uid};
-use crate::{accounttoken, bootstrapsigner};
+use crate::{accounttoken, bootstrapsigner, loadbalancer};
 
 /// A kind that controllers watch.
 pub(crate) trait Watched:
@@ -129,6 +135,14 @@ impl<'a> Inputs<'a> {
         }))
     }
 
+    /// The definition of the pools that load balancers get their addresses from.
+    pub(crate) fn definitions_of_pools(&self) -> Arc<Cache<CustomResourceDefinition>> {
+        self.waited_for(self.caches.selected("controllers-pool-definition", |client| {
+            let name = format!("metadata.name={}", loadbalancer::DEFINITION);
+            (Api::all(client), Config::default().fields(&name))
+        }))
+    }
+
     /// The Secrets for tokens of service accounts.
     pub(crate) fn account_tokens(&self) -> Arc<Cache<Secret>> {
         self.waited_for(self.caches.selected("controllers-accounttokens", |client| {
@@ -153,12 +167,64 @@ impl<'a> Inputs<'a> {
 impl Watched for Pod {
     const NAME: &'static str = "controllers-pods";
 
-    /// `owner` (uid of the controller), `orphan` (namespace, of pods without one), `node`.
+    /// `owner` (uid of the controller), `orphan` (namespace, of pods without one), `node`, `claim`
+    /// (namespace/name of each claim it uses).
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
         ("owner", controller_uid),
         ("orphan", orphan_namespace),
         ("node", |pod| vec![crate::pods::node_of(pod).to_owned()]),
+        ("claim", crate::persistentvolume::claims_of),
     ];
+}
+
+impl Watched for PersistentVolumeClaim {
+    const NAME: &'static str = "controllers-claims";
+
+    /// `pending` (class, of claims without a volume).
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[("pending", |claim| {
+        let waits = volume_of(claim).is_none();
+        waits.then(|| class_of_claim(claim).to_owned()).into_iter().collect()
+    })];
+}
+
+impl Watched for PersistentVolume {
+    const NAME: &'static str = "controllers-volumes";
+
+    /// `free` (class, of volumes that are kept for nobody), `claim` (namespace/name, of the others).
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
+        ("free", |volume| match claim_of(volume) {
+            None => vec![class_of_volume(volume).to_owned()],
+            Some(_) => Vec::new(),
+        }),
+        ("claim", |volume| claim_of(volume).into_iter().collect()),
+    ];
+}
+
+fn claim_of(volume: &PersistentVolume) -> Option<String> {
+    let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
+    Some(format!("{}/{}", claim.namespace.as_deref()?, claim.name.as_deref()?))
+}
+
+impl Watched for CSIDriver {
+    const NAME: &'static str = "controllers-csidrivers";
+}
+
+impl Watched for VolumeAttributesClass {
+    const NAME: &'static str = "controllers-attributesclasses";
+}
+
+impl Watched for VolumeAttachment {
+    const NAME: &'static str = "controllers-attachments";
+
+    /// `node`, and `volume` (name of the PersistentVolume).
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
+        ("node", |one| vec![one.spec.node_name.clone()]),
+        ("volume", |one| one.spec.source.persistent_volume_name.iter().cloned().collect()),
+    ];
+}
+
+impl Watched for StorageClass {
+    const NAME: &'static str = "controllers-storageclasses";
 }
 
 impl Watched for ReplicaSet {
@@ -195,6 +261,10 @@ impl Watched for CronJob {
 
 impl Watched for PodDisruptionBudget {
     const NAME: &'static str = "controllers-budgets";
+}
+
+impl Watched for HorizontalPodAutoscaler {
+    const NAME: &'static str = "controllers-autoscalers";
 }
 
 impl Watched for ControllerRevision {
@@ -237,6 +307,11 @@ impl Watched for EndpointSlice {
 
 impl Watched for CertificateSigningRequest {
     const NAME: &'static str = "controllers-csr";
+}
+
+/// Of use only by name: see [`Inputs::definitions_of_pools`].
+impl Watched for CustomResourceDefinition {
+    const NAME: &'static str = "controllers-definitions";
 }
 
 impl Watched for ClusterRole {

@@ -5,6 +5,7 @@
 //! may take what it reads there for the present state.
 
 mod accounttoken;
+mod attachdetach;
 mod bootstrapsigner;
 mod caches;
 mod claims;
@@ -20,17 +21,22 @@ mod disruption;
 mod endpoints;
 mod endpointslice;
 mod endpointslicemirroring;
+mod ephemeral;
 mod expectations;
 mod gc;
 mod history;
 mod job;
 mod limits;
+mod loadbalancer;
+mod localpath;
 mod namespace;
 mod nodeipam;
 mod nodelifecycle;
 mod owner;
+mod persistentvolume;
 mod pod_control;
 mod pod_owner;
+mod podautoscaler;
 mod podgc;
 mod pods;
 mod portion;
@@ -175,11 +181,17 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     job::start(&context);
     cronjob::start(&context);
     disruption::start(&context);
+    podautoscaler::start(&context);
     endpoints::start(&context);
     endpointslice::start(&context);
     endpointslicemirroring::start(&context);
+    loadbalancer::start(&context);
     namespace::start(&context);
     podgc::start(&context);
+    persistentvolume::start(&context);
+    localpath::start(&context);
+    ephemeral::start(&context);
+    attachdetach::start(&context);
     tokencleaner::start(&context);
     bootstrapsigner::start(&context);
     csrapproving::start(&context);

@@ -41,7 +41,7 @@ impl Wording {
     fn created(self, owner: &str, pod: &str) -> String {
         match self {
             Self::Common => format!("Created pod: {pod}"),
-            Self::OfStatefulSets => format!("create Pod {pod} in StatefulSet {owner} successful"),
+            Self::OfStatefulSets => format!("Create Pod {pod} in StatefulSet {owner} successful"),
         }
     }
 
@@ -49,7 +49,7 @@ impl Wording {
         match self {
             Self::Common => format!("Error creating: {error}"),
             Self::OfStatefulSets => {
-                format!("create Pod {pod} in StatefulSet {owner} failed error: {error}")
+                format!("Create Pod {pod} in StatefulSet {owner} failed error: {error}")
             }
         }
     }
@@ -57,7 +57,7 @@ impl Wording {
     fn deleted(self, owner: &str, pod: &str) -> String {
         match self {
             Self::Common => format!("Deleted pod: {pod}"),
-            Self::OfStatefulSets => format!("delete Pod {pod} in StatefulSet {owner} successful"),
+            Self::OfStatefulSets => format!("Delete Pod {pod} in StatefulSet {owner} successful"),
         }
     }
 
@@ -65,7 +65,7 @@ impl Wording {
         match self {
             Self::Common => format!("Error deleting: {error}"),
             Self::OfStatefulSets => {
-                format!("delete Pod {pod} in StatefulSet {owner} failed error: {error}")
+                format!("Delete Pod {pod} in StatefulSet {owner} failed error: {error}")
             }
         }
     }

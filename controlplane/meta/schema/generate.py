@@ -2,7 +2,7 @@
 """Writes the schema table: every type of the Kubernetes API that Kijabi serves, its fields and their markers.
 
 usage: generate.py MODULES_DIR VERSION > kubernetes-1.36.txt
-MODULES_DIR holds api@VERSION, apimachinery@VERSION, apiextensions-apiserver@VERSION, kube-aggregator@VERSION.
+MODULES_DIR holds api@VERSION, apimachinery@VERSION, apiextensions-apiserver@VERSION, kube-aggregator@VERSION, metrics@VERSION.
 Only facts are taken (names, numbers, types, markers), no text. The format is described in the file's head.
 """
 import os, re, sys
@@ -30,7 +30,8 @@ API = [("admission/v1", "admission.k8s.io"), ("admissionregistration/v1", "admis
 PACKAGES = [("apimachinery", "pkg/apis/meta/v1", "meta/v1", "io.k8s.apimachinery.pkg.apis.meta.v1", "meta.k8s.io")]
 PACKAGES += [("api", d, d, "io.k8s.api." + d.replace("/", "."), g) for d, g in API]
 PACKAGES += [("apiextensions-apiserver", "pkg/apis/apiextensions/v1", "apiextensions/v1", "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1", "apiextensions.k8s.io"),
-             ("kube-aggregator", "pkg/apis/apiregistration/v1", "apiregistration/v1", "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1", "apiregistration.k8s.io")]
+             ("kube-aggregator", "pkg/apis/apiregistration/v1", "apiregistration/v1", "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1", "apiregistration.k8s.io"),
+             ("metrics", "pkg/apis/metrics/v1beta1", "metrics/v1beta1", "io.k8s.metrics.pkg.apis.metrics.v1beta1", "metrics.k8s.io")]
 SCALARS = {"string": "string", "int32": "int32", "int64": "int64", "bool": "bool", "float64": "double", "[]byte": "bytes", "interface{}": "any", "any": "any", "int": "int64", "uint8": "int32", "runtime.Object": "any"}
 SPECIAL = {"meta/v1.Time": "time", "meta/v1.MicroTime": "microtime", "meta/v1.Duration": "duration", "meta/v1.FieldsV1": "fieldsv1", "apiextensions/v1.JSON": "json",
            "apiextensions/v1.JSONSchemaPropsOrArray": "schemaorarray", "apiextensions/v1.JSONSchemaPropsOrBool": "schemaorbool", "apiextensions/v1.JSONSchemaPropsOrStringArray": "schemaorstrings"}

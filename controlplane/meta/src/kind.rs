@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::custom::Custom;
 use crate::field::FieldError;
-pub use crate::kinds::later::LATER;
 pub use crate::kinds::served::KINDS;
 use crate::schema::{self, Type};
 
@@ -310,7 +309,7 @@ mod tests {
 
     #[test]
     fn rows_have_a_cell_for_each_column() {
-        for kind in KINDS.iter().chain(LATER) {
+        for kind in KINDS {
             let mut object = serde_json::json!({"metadata": {"name": "x"}});
             kind.strategy.default(&mut object);
             let cells = kind.strategy.row(&object, Timestamp::UNIX_EPOCH).len();

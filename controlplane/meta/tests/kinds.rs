@@ -7,7 +7,7 @@
 
 use jiff::Timestamp;
 use kijabi_meta::codec::normalized;
-use kijabi_meta::kind::{KINDS, Kind, LATER};
+use kijabi_meta::kind::{KINDS, Kind};
 use kijabi_meta::schema;
 use serde_json::{Value, json};
 
@@ -22,10 +22,10 @@ fn lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The entry of a case, among the kinds that are served and those that are not yet.
+/// The entry of a case.
 fn find(case: &Value) -> Option<&'static Kind> {
     let part = |name: &str| case[name].as_str().unwrap();
-    KINDS.iter().chain(LATER).find(|one| one.group == part("group") && one.plural == part("plural"))
+    KINDS.iter().find(|one| one.group == part("group") && one.plural == part("plural"))
 }
 
 fn kind_of(case: &Value) -> &'static Kind {

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::cluster::{Cluster, Slot};
-use crate::framework::{Filter, Refusal, View};
+use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::node::Node;
-use crate::plugins::FILTERS;
+use crate::plugins::{FILTERS, volume_binding};
 use crate::pod::PodInfo;
 
 /// All filters for one pod.
@@ -18,6 +18,8 @@ pub struct Check<'a> {
     /// The pod.
     pub pod: &'a PodInfo,
     filters: Vec<Box<dyn Filter>>,
+    /// Why no node at all may take the pod, whatever it is like.
+    pub barred: Option<String>,
     promised: BTreeMap<Slot, Vec<Arc<PodInfo>>>,
 }
 
@@ -30,8 +32,9 @@ impl std::fmt::Debug for Check<'_> {
 impl<'a> Check<'a> {
     /// Prepares the filters that `pod` concerns.
     pub fn prepare(pod: &'a PodInfo, cluster: &mut Cluster) -> Self {
+        let barred = volume_binding::barred(pod, &cluster.storage);
         let filters = FILTERS.iter().filter_map(|prepare| prepare(pod, cluster)).collect();
-        Self { pod, filters, promised: cluster.promised_before(pod) }
+        Self { pod, filters, barred, promised: cluster.promised_before(pod) }
     }
 
     /// Whether the node at `slot` takes the pod.
@@ -71,6 +74,9 @@ impl<'a> Check<'a> {
     }
 
     fn ask(&self, cluster: &Cluster, slot: Slot, node: Option<&Node>) -> Result<(), Refusal> {
+        if self.barred.is_some() {
+            return Err(Refusal::final_(Plugin::VolumeBinding, Reason::NoVolume));
+        }
         let view = View { pod: self.pod, cluster, imagined: node.map(|node| (slot, node)) };
         self.filters.iter().try_for_each(|filter| filter.filter(view, slot))
     }

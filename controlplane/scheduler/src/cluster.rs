@@ -16,6 +16,7 @@ use crate::limits;
 use crate::node::Node;
 use crate::pod::PodInfo;
 use crate::selector::Labels;
+use crate::storage::Storage;
 
 /// Where a node stands in the picture.
 pub type Slot = usize;
@@ -61,6 +62,8 @@ pub struct Cluster {
     pub owners: Owners,
     /// How many pods of a group may go.
     pub budgets: Budgets,
+    /// Claims, volumes and their classes.
+    pub storage: Storage,
     /// Where the next search for nodes begins, so that all nodes get their turn.
     pub next_start: usize,
 }
@@ -113,6 +116,7 @@ impl Cluster {
     /// Takes a pod off. True if it was there.
     pub fn remove(&mut self, uid: &str) -> bool {
         let Some(placement) = self.placements.remove(uid) else { return false };
+        self.storage.settle(uid);
         let slot = placement.slot;
         if let Some(pod) = self.nodes[slot].as_mut().and_then(|node| node.remove_pod(uid)) {
             self.anti_affine_pods -= usize::from(pod.pod_affinity.has_required_anti());

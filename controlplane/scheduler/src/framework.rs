@@ -28,6 +28,14 @@ pub enum Plugin {
     NodePorts,
     /// Room.
     NodeResourcesFit,
+    /// Claims that one pod alone may use.
+    VolumeRestrictions,
+    /// How many volumes a driver allows on a node.
+    NodeVolumeLimits,
+    /// Where the pod's volumes are, and where it can get some.
+    VolumeBinding,
+    /// Zones of volumes.
+    VolumeZone,
     /// Even spreading.
     PodTopologySpread,
     /// Nearness to other pods.
@@ -94,6 +102,18 @@ pub enum Reason {
     Ports,
     /// Something is short.
     Short(Shortage),
+    /// Another pod uses a claim that the pod wants for itself.
+    VolumeInUse,
+    /// It has as many volumes as their driver allows.
+    TooManyVolumes,
+    /// A volume of the pod cannot be reached from it.
+    VolumeElsewhere,
+    /// A volume of the pod is gone.
+    VolumeGone,
+    /// There is no volume for a claim, and none can be made.
+    NoVolume,
+    /// A volume of the pod is in another zone.
+    VolumeZone,
     /// It would be uneven.
     Spread,
     /// It lacks the label to spread by.
@@ -197,6 +217,17 @@ impl fmt::Display for Reason {
             Self::NotNamed => "node(s) didn't satisfy plugin(s) [NodeAffinity]",
             Self::Ports => "node(s) didn't have free ports for the requested pod ports",
             Self::Short(_) => "Insufficient resources",
+            Self::VolumeInUse => {
+                "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode \
+                 already in-use by another pod"
+            }
+            Self::TooManyVolumes => "node(s) exceed max volume count",
+            Self::VolumeElsewhere => "node(s) didn't match PersistentVolume's node affinity",
+            Self::VolumeGone => {
+                "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"
+            }
+            Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
+            Self::VolumeZone => "node(s) had no available volume zone",
             Self::Spread => "node(s) didn't match pod topology spread constraints",
             Self::SpreadLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"

@@ -18,8 +18,10 @@ pub mod queue;
 pub mod resources;
 mod run;
 pub mod schedule;
+pub mod storage;
 #[cfg(test)]
 mod testing;
+mod volumes;
 mod watch;
 
 use kijabi_base::tasks::Shutdown;

@@ -12,6 +12,10 @@ pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 pub const BINDS_IN_FLIGHT_MAX: usize = 64;
 /// Status requests of pods that could not be placed, in flight at a time.
 pub const STATUS_WRITES_IN_FLIGHT_MAX: usize = 16;
+/// Pods for which room is being made at a time.
+pub const PREEMPTIONS_IN_FLIGHT_MAX: usize = 16;
+/// Pods that are ended at a time to make room for one.
+pub const VICTIMS_ENDED_TOGETHER: usize = 8;
 /// In clusters up to so many nodes all of them are looked at.
 pub const NODES_TO_FIND_MIN: usize = 100;
 /// Nodes on which pods may be replaced by a more important one, of which the best is taken

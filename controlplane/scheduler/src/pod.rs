@@ -8,6 +8,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration, TopologySpreadConstraint};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::Key;
+use kijabi_client::volumes::claim_name;
 use kube::core::{Expression, Selector};
 
 use crate::resources::{self, Resources};
@@ -42,6 +43,15 @@ pub struct Preference {
     pub weight: i64,
     /// Which nodes.
     pub term: Term,
+}
+
+/// A claim that a pod uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimUse {
+    /// Its place.
+    pub key: Key,
+    /// Whether it is made for this pod alone.
+    pub is_own: bool,
 }
 
 /// One topology spread constraint.
@@ -106,6 +116,8 @@ pub struct PodInfo {
     pub nominated: Option<String>,
     /// Whether something else holds it back (`schedulingGates`).
     pub gated: bool,
+    /// The claims it uses.
+    pub claims: Vec<ClaimUse>,
     /// Affinity to other pods.
     pub pod_affinity: crate::plugins::inter_pod_affinity::Terms,
 }
@@ -167,6 +179,7 @@ impl PodInfo {
                 .as_ref()
                 .and_then(|status| status.nominated_node_name.clone())
                 .filter(|name| !name.is_empty()),
+            claims: claims(pod, spec),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             pod_affinity: crate::plugins::inter_pod_affinity::Terms::compile(
                 affinity,
@@ -187,6 +200,18 @@ impl PodInfo {
         self.node_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.required_nodes.as_ref().is_none_or(|nodes| nodes.matches(name, labels))
     }
+}
+
+fn claims(pod: &Pod, spec: &PodSpec) -> Vec<ClaimUse> {
+    let Key { namespace, name } = Key::of(pod);
+    let all = spec.volumes.iter().flatten().filter_map(|volume| {
+        let claim = claim_name(&name, volume)?;
+        Some(ClaimUse {
+            key: Key::new(namespace.clone(), claim),
+            is_own: volume.ephemeral.is_some(),
+        })
+    });
+    all.collect()
 }
 
 // === impl Spread ===

@@ -129,12 +129,13 @@ fn victims_on(
     cluster: &Cluster,
     slot: Slot,
 ) -> Result<Candidate, Vec<String>> {
-    let mut node = cluster.node(slot).clone();
     let is_lower = |one: &&Arc<PodInfo>| one.priority < check.pod.priority;
-    let mut lower: Vec<Arc<PodInfo>> = node.pods.values().filter(is_lower).cloned().collect();
+    let there = cluster.node(slot);
+    let mut lower: Vec<Arc<PodInfo>> = there.pods.values().filter(is_lower).cloned().collect();
     if lower.is_empty() {
         return Err(vec![NO_VICTIMS.to_owned()]);
     }
+    let mut node = there.clone();
     for one in &lower {
         node.remove_pod(&one.uid);
         check.moved(cluster, slot, one, false);

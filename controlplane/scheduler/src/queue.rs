@@ -26,24 +26,42 @@ pub enum Event {
     PodPlaced,
     /// Namespaces' labels changed.
     NamespaceChanged,
+    /// A claim, volume or storage class came or changed.
+    StorageChanged,
 }
 
-const EVENTS: [Event; 4] =
-    [Event::NodeChanged, Event::PodRemoved, Event::PodPlaced, Event::NamespaceChanged];
+const EVENTS: [Event; 5] = [
+    Event::NodeChanged,
+    Event::PodRemoved,
+    Event::PodPlaced,
+    Event::NamespaceChanged,
+    Event::StorageChanged,
+];
 
 impl Event {
     /// Whether a pod these plugins refused may fit now.
     fn wakes(self, plugins: PluginSet) -> bool {
-        use Plugin::{InterPodAffinity, NodePorts, NodeResourcesFit, PodTopologySpread};
+        use Plugin::{
+            InterPodAffinity, NodePorts, NodeResourcesFit, NodeVolumeLimits, PodTopologySpread,
+            VolumeBinding, VolumeRestrictions, VolumeZone,
+        };
         let any = |wanted: &[Plugin]| wanted.iter().any(|plugin| plugins.contains(*plugin));
         plugins.is_empty()
             || match self {
                 Self::NodeChanged => true,
-                Self::PodRemoved => {
-                    any(&[NodeResourcesFit, NodePorts, PodTopologySpread, InterPodAffinity])
-                }
+                Self::PodRemoved => any(&[
+                    NodeResourcesFit,
+                    NodePorts,
+                    VolumeRestrictions,
+                    NodeVolumeLimits,
+                    PodTopologySpread,
+                    InterPodAffinity,
+                ]),
                 Self::PodPlaced => any(&[PodTopologySpread, InterPodAffinity]),
                 Self::NamespaceChanged => any(&[InterPodAffinity]),
+                Self::StorageChanged => {
+                    any(&[VolumeBinding, VolumeRestrictions, NodeVolumeLimits, VolumeZone])
+                }
             }
     }
 }
@@ -133,6 +151,11 @@ impl Queue {
         entry.attempts += 1;
         entry.place = Place::InFlight(self.happened);
         Some(entry.pod.clone())
+    }
+
+    /// Whether the pod is still to be placed.
+    pub fn has(&self, uid: &str) -> bool {
+        self.entries.contains_key(uid)
     }
 
     /// No node took the pod: it waits for an event, or its backoff if one came meanwhile.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_base::{clock, rng};
@@ -22,7 +23,7 @@ use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::preemption::Preemption;
 use crate::queue::{Event, Queue};
 use crate::schedule::{self, Next, Unschedulable};
-use crate::{Options, limits, watch};
+use crate::{Options, limits, volumes, watch};
 
 /// The name pods ask for this scheduler by.
 pub(crate) const SCHEDULER_NAME: &str = "default-scheduler";
@@ -32,6 +33,8 @@ pub(crate) const SCHEDULER_NAME: &str = "default-scheduler";
 pub(crate) struct Shared {
     pub(crate) state: Mutex<State>,
     pub(crate) wake: Notify,
+    /// Wakes those who wait for volumes.
+    pub(crate) storage_changed: Notify,
 }
 
 /// The picture and the queue, changed together.
@@ -48,6 +51,7 @@ struct Term {
     events: Recorder,
     binds: Arc<Semaphore>,
     status_writes: Arc<Semaphore>,
+    preemptions: Semaphore,
     /// Ends the writes that are under way.
     cut: Shutdown,
 }
@@ -73,6 +77,7 @@ pub(crate) async fn run_term(options: Options, term: Shutdown) {
         events,
         binds: Arc::new(Semaphore::new(limits::BINDS_IN_FLIGHT_MAX)),
         status_writes: Arc::new(Semaphore::new(limits::STATUS_WRITES_IN_FLIGHT_MAX)),
+        preemptions: Semaphore::new(limits::PREEMPTIONS_IN_FLIGHT_MAX),
         cut: Shutdown::new(),
     });
     tokio::select! {
@@ -90,7 +95,7 @@ async fn place_pods(term: &Arc<Term>) {
     loop {
         let permit = acquire(&term.binds).await;
         let pod = next_pod(&term.shared).await;
-        let decision = decide(&term.shared, &pod);
+        let Some(decision) = decide(&term.shared, &pod) else { continue };
         match decision {
             Ok(node) => {
                 let (term, cut) = (term.clone(), term.cut.clone());
@@ -135,15 +140,19 @@ async fn next_pod(shared: &Shared) -> Arc<PodInfo> {
     }
 }
 
-/// Decides and takes the decision into the picture, all under one lock.
-fn decide(shared: &Shared, pod: &Arc<PodInfo>) -> Result<String, Unschedulable> {
+/// Decides and takes the decision into the picture, all under one lock. Nothing, if the pod was deleted
+/// since it was taken from the queue: nobody would take back what it is given.
+fn decide(shared: &Shared, pod: &Arc<PodInfo>) -> Option<Result<String, Unschedulable>> {
     let mut state = shared.state.lock();
     let state = &mut *state;
+    if !state.queue.has(&pod.uid) {
+        return None;
+    }
     let decision = schedule::decide(pod, &mut state.cluster, &mut rng::below);
     if let Err(refused) = &decision {
         state.queue.refused(&pod.uid, refused.plugins, clock::now());
     }
-    decision
+    Some(decision)
 }
 
 // === impl Term ===
@@ -155,8 +164,25 @@ impl Term {
         (object.metadata.uid.as_deref() == Some(pod.uid.as_str())).then_some(object)
     }
 
-    async fn bind(&self, pod: &Arc<PodInfo>, node: &str, _permit: OwnedSemaphorePermit) {
-        match self.try_bind(pod, node).await {
+    async fn bind(&self, pod: &Arc<PodInfo>, node: &str, permit: OwnedSemaphorePermit) {
+        let reserved = self.shared.state.lock().cluster.storage.reserved(&pod.uid).cloned();
+        let (mut permit, mut outcome) = (Some(permit), Ok(()));
+        if let Some(reserved) = &reserved {
+            // Others are bound meanwhile: making a volume may take minutes.
+            permit = None;
+            let bound = volumes::bind(&self.client, &self.shared, pod, reserved).await;
+            outcome =
+                bound.map_err(|why| format!("running PreBind plugin \"VolumeBinding\": {why}"));
+        }
+        if outcome.is_ok() {
+            let _permit = match permit {
+                Some(permit) => permit,
+                None => acquire(&self.binds).await,
+            };
+            let bound = self.try_bind(pod, node).await;
+            outcome = bound.map_err(|error| format!("binding rejected: {}", message_of(&error)));
+        }
+        match outcome {
             Ok(()) => {
                 self.shared.state.lock().queue.remove(&pod.uid);
                 if let Some(object) = self.object(pod) {
@@ -164,9 +190,8 @@ impl Term {
                     self.events.note(&*object, EventType::Normal, "Scheduled", "Binding", message);
                 }
             }
-            Err(error) => {
-                let error = message_of(&error);
-                tracing::warn!(pod = %pod.key, node, error, "could not bind");
+            Err(message) => {
+                tracing::warn!(pod = %pod.key, node, message, "could not bind");
                 let mut state = self.shared.state.lock();
                 state.cluster.forget(&pod.uid);
                 state.queue.failed(&pod.uid, clock::now());
@@ -174,7 +199,6 @@ impl Term {
                 drop(state);
                 self.shared.wake.notify_one();
                 if let Some(object) = self.object(pod) {
-                    let message = format!("binding rejected: {error}");
                     let reason = "FailedScheduling";
                     self.events.note(&*object, EventType::Warning, reason, "Scheduling", message);
                 }
@@ -203,7 +227,7 @@ impl Term {
         Ok(())
     }
 
-    async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, _permit: OwnedSemaphorePermit) {
+    async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
         let reason = "FailedScheduling";
@@ -228,7 +252,11 @@ impl Term {
             let status = json!({"conditions": [condition], "nominatedNodeName": nominated});
             self.write_status(pod, status).await;
         }
-        if let Next::Preempt(plan) = &refused.next {
+        if let Next::Preempt(plan) = &refused.next
+            && let Ok(_preempts) = self.preemptions.acquire().await
+        {
+            // Other pods' status is written while victims end.
+            drop(permit);
             self.make_room(pod, plan).await;
         }
     }
@@ -247,26 +275,30 @@ impl Term {
         for other in &plan.displaced {
             self.write_status(other, json!({"nominatedNodeName": null})).await;
         }
-        for victim in &plan.victims {
-            let Some(object) = self.object(victim) else { continue };
-            match self.end(victim, &object).await {
-                Ok(()) => {
-                    let message = format!("Preempted by pod {} on node {}", pod.uid, plan.node);
-                    let kind = EventType::Normal;
-                    self.events.note(&*object, kind, "Preempted", "Preempting", message);
+        let victims = stream::iter(&plan.victims);
+        let together = limits::VICTIMS_ENDED_TOGETHER;
+        victims.for_each_concurrent(together, |victim| self.end_victim(pod, victim, plan)).await;
+    }
+
+    async fn end_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
+        let Some(object) = self.object(victim) else { return };
+        match self.end(victim, &object).await {
+            Ok(()) => {
+                let message = format!("Preempted by pod {} on node {}", pod.uid, plan.node);
+                let kind = EventType::Normal;
+                self.events.note(&*object, kind, "Preempted", "Preempting", message);
+            }
+            Err(error) => {
+                let error = message_of(&error);
+                tracing::warn!(pod = %victim.key, error, "could not make room for another pod");
+                let mut state = self.shared.state.lock();
+                if state.cluster.holds(&victim.uid) {
+                    state.cluster.place(victim.clone(), &plan.node);
                 }
-                Err(error) => {
-                    let error = message_of(&error);
-                    tracing::warn!(pod = %victim.key, error, "could not make room for another pod");
-                    let mut state = self.shared.state.lock();
-                    if state.cluster.holds(&victim.uid) {
-                        state.cluster.place(victim.clone(), &plan.node);
-                    }
-                    // Whoever waits for the room looks for other victims.
-                    state.queue.notice(Event::PodRemoved, clock::now());
-                    drop(state);
-                    self.shared.wake.notify_one();
-                }
+                // Whoever waits for the room looks for other victims.
+                state.queue.notice(Event::PodRemoved, clock::now());
+                drop(state);
+                self.shared.wake.notify_one();
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::check::Check;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{PluginSet, Reason, Refusal, View, texts_of};
 use crate::limits;
-use crate::plugins::SCORES;
+use crate::plugins::{SCORES, volume_binding};
 use crate::pod::PodInfo;
 use crate::preemption::{NoRoom, Preemption, make_room};
 
@@ -44,7 +44,11 @@ pub fn decide(
 ) -> Result<String, Unschedulable> {
     let decision = schedule(pod, cluster, random);
     match &decision {
-        Ok(node) => cluster.assume(pod.clone(), node),
+        Ok(node) => {
+            let volumes = volume_binding::decide(pod, cluster, node);
+            cluster.assume(pod.clone(), node);
+            cluster.storage.reserve(&pod.uid, volumes);
+        }
         Err(Unschedulable { next: Next::Wait, .. }) => {}
         Err(Unschedulable { next: Next::WaitAnywhere, .. }) => drop(cluster.release(&pod.uid)),
         Err(Unschedulable { next: Next::Preempt(plan), .. }) => {
@@ -174,6 +178,7 @@ fn refuse(
         }
     }
     let reasons = histogram(counts.iter().map(|(text, count)| (text.as_str(), *count)));
+    let reasons = check.barred.clone().unwrap_or(reasons);
     let mut message = format!("0/{all} nodes are available: {reasons}.");
     let next = match make_room(check, cluster, refusals, random) {
         Ok(plan) => Next::Preempt(plan),

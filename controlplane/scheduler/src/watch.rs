@@ -3,11 +3,15 @@
 //! Owns: translating changes of API objects. Must not know: how pods are placed. A newcomer's trap: a
 //! pod without a node that the picture holds is one we assumed; the watch has not caught up with us.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ReplicationController, Service};
+use k8s_openapi::api::core::v1::{
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 use kijabi_base::clock;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
@@ -20,6 +24,7 @@ use crate::cluster::Cluster;
 use crate::pod::PodInfo;
 use crate::queue::Event;
 use crate::run::{SCHEDULER_NAME, Shared};
+use crate::storage::Storage;
 
 /// Starts all watches and waits until each has listed once. The pods' cache is for events.
 pub(crate) async fn start(
@@ -51,6 +56,14 @@ pub(crate) async fn start(
     let budgets = Cache::<PodDisruptionBudget>::new(&[]);
     let to = shared.clone();
     budgets.subscribe(move |change| on_budget(&to, change));
+    let claims = Cache::<PersistentVolumeClaim>::new(&[]);
+    follow_storage(shared, &claims, |storage| &mut storage.claims);
+    let volumes = Cache::<PersistentVolume>::new(&[]);
+    follow_storage(shared, &volumes, |storage| &mut storage.volumes);
+    let classes = Cache::<StorageClass>::new(&[]);
+    follow_storage(shared, &classes, |storage| &mut storage.classes);
+    let csi_nodes = Cache::<CSINode>::new(&[]);
+    follow_storage(shared, &csi_nodes, |storage| &mut storage.csi_nodes);
 
     macro_rules! follow {
         ($name:literal, $cache:ident) => {
@@ -70,6 +83,10 @@ pub(crate) async fn start(
     follow!("scheduler-replicationcontrollers", controllers);
     follow!("scheduler-namespaces", namespaces);
     follow!("scheduler-budgets", budgets);
+    follow!("scheduler-claims", claims);
+    follow!("scheduler-volumes", volumes);
+    follow!("scheduler-storageclasses", classes);
+    follow!("scheduler-csinodes", csi_nodes);
     follow!("scheduler-pods", pods);
     tokio::select! {
         () = term.wait() => {}
@@ -82,6 +99,10 @@ pub(crate) async fn start(
                 controllers.wait_synced(),
                 namespaces.wait_synced(),
                 budgets.wait_synced(),
+                claims.wait_synced(),
+                volumes.wait_synced(),
+                classes.wait_synced(),
+                csi_nodes.wait_synced(),
                 pods.wait_synced(),
             )
         } => {}
@@ -146,8 +167,8 @@ fn on_pod(shared: &Shared, change: &Change<Pod>) {
     let state = &mut *state;
     if gone {
         state.queue.remove(uid);
-        state.cluster.release(uid);
-        if state.cluster.remove(uid) {
+        let released = state.cluster.release(uid);
+        if state.cluster.remove(uid) || released {
             state.queue.notice(Event::PodRemoved, now);
         }
     } else if let Some(node) = info.node_name.clone() {
@@ -159,7 +180,10 @@ fn on_pod(shared: &Shared, change: &Change<Pod>) {
         }
     } else if info.terminating {
         state.queue.remove(uid);
-        state.cluster.release(uid);
+        if state.cluster.release(uid) {
+            // What was kept for it is free.
+            state.queue.notice(Event::PodRemoved, now);
+        }
     } else if is_ours(pod) && !state.cluster.holds(uid) {
         follow_promise(&mut state.cluster, change, &info);
         state.queue.upsert(info, matters(change));
@@ -223,6 +247,28 @@ fn on_budget(shared: &Shared, change: &Change<PodDisruptionBudget>) {
         Some(budget) => budgets.insert(key, budget),
         None => budgets.remove(&key),
     }
+}
+
+/// Keeps one kind of the picture's storage.
+fn follow_storage<K: Resource + Send + Sync + 'static>(
+    shared: &Arc<Shared>,
+    cache: &Cache<K>,
+    of: fn(&mut Storage) -> &mut BTreeMap<Key, Arc<K>>,
+) {
+    let shared = shared.clone();
+    cache.subscribe(move |change| {
+        let key = Key::of(change.latest().as_ref());
+        let mut state = shared.state.lock();
+        let all = of(&mut state.cluster.storage);
+        match &change.new {
+            Some(object) => drop(all.insert(key, object.clone())),
+            None => drop(all.remove(&key)),
+        }
+        state.queue.notice(Event::StorageChanged, clock::now());
+        drop(state);
+        shared.wake.notify_one();
+        shared.storage_changed.notify_waiters();
+    });
 }
 
 fn on_namespace(shared: &Shared, change: &Change<Namespace>) {
@@ -318,6 +364,31 @@ mod tests {
         );
         let state = shared.state.lock();
         assert_eq!((state.queue.lengths(), state.cluster.holds("u")), ((0, 0, 0), true));
+    }
+
+    #[test]
+    fn what_was_promised_to_a_deleted_pod_is_free_for_others() {
+        for end in [Value::Null, json!({"deleted": "2026-01-01T00:00:00Z"})] {
+            let shared = Shared::default();
+            let first = pod(1, json!({}));
+            on_pod(&shared, &Change { old: None, new: Some(first.clone()) });
+            let other = crate::testing::pod("other", json!({}));
+            let mut state = shared.state.lock();
+            let taken = state.queue.pop(clock::now()).unwrap();
+            state.queue.upsert(other.clone(), true);
+            state.queue.pop(clock::now()).unwrap();
+            let mut by = crate::framework::PluginSet::default();
+            by.insert(crate::framework::Plugin::NodeResourcesFit);
+            state.queue.refused(&other.uid, by, clock::now());
+            state.cluster.promise(taken, "n");
+            assert_eq!(state.queue.lengths(), (0, 0, 1));
+            drop(state);
+            let new = (!end.is_null()).then(|| pod(2, end));
+            on_pod(&shared, &Change { old: Some(first), new });
+            let state = shared.state.lock();
+            assert_eq!((state.cluster.promised("u"), state.queue.lengths()), (None, (0, 1, 0)));
+            assert!(!state.queue.has("u"), "and nothing more is decided for it");
+        }
     }
 
     #[test]

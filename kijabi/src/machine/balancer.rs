@@ -170,6 +170,11 @@ impl Balancer {
             turn = turn.wrapping_add(1);
             let choice = self.choice.borrow().clone();
             let Some(used) = choice.server() else { continue };
+            if choice.servers.len() == 1 {
+                // Clients have no other one to go to, whatever it says.
+                in_need = false;
+                continue;
+            }
             let health = if in_need { None } else { Some(probe.look(used, ANSWER_MAX).await) };
             let used_is_ready = health == Some(Health::Ready);
             if used_is_ready && (choice.in_use == 0 || !turn.is_multiple_of(PREFERRED_EVERY)) {
@@ -255,10 +260,12 @@ async fn look_at_all(probe: &Probe, choice: &Choice, used: Option<Health>) -> Ve
         }
     });
     let (mut seen, used) = match select(others, again).await {
-        Either::Left((seen, used)) => {
+        Either::Left((seen, used)) if seen.contains(&Some(Health::Ready)) => {
             let later = tokio::time::timeout(LATER_MAX, used).await;
             (seen, later.unwrap_or(Health::Alive))
         }
+        // Nobody could take its place, so a slow answer is as good as a quick one.
+        Either::Left((seen, used)) => (seen, used.await),
         Either::Right((used, others)) => (others.await, used),
     };
     seen[choice.in_use] = Some(used);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::cluster_backup::Location;
 use crate::cli::DataDir;
+use crate::ingress::IngressPorts;
 
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
@@ -42,6 +44,9 @@ pub(crate) struct Machine {
     /// Port on loopback that leads to whichever API server is ready.
     #[arg(long, default_value_t = super::settings::LOCAL_API_PORT)]
     pub(crate) local_api_port: u16,
+    /// Ports at which a machine with the control plane serves Ingresses, once there are any, or `none`.
+    #[arg(long, default_value_t)]
+    pub(crate) ingress_ports: IngressPorts,
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long, alias = "cri-socket")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
@@ -51,9 +56,10 @@ pub(crate) struct Machine {
     /// Checks whose errors are shown as warnings, by name, such as Swap; `all` means all.
     #[arg(long, value_delimiter = ',')]
     pub(crate) ignore_preflight_errors: Vec<String>,
-    /// Folder that the cluster is backed up to by itself; only one machine does it at a time.
+    /// Folder that the cluster is backed up to by itself, or s3://BUCKET/KEY; only one machine does
+    /// it at a time. Each cluster needs its own: old backups in there are removed.
     #[arg(long)]
-    pub(crate) backup_dir: Option<PathBuf>,
+    pub(crate) backup_dir: Option<Location>,
     /// Time between two of these backups.
     #[arg(long, default_value = "12h", requires = "backup_dir")]
     pub(crate) backup_every: String,
@@ -95,7 +101,7 @@ pub(crate) struct Init {
     /// Upload the control plane's certificates, so that more machines can carry it.
     #[arg(long)]
     pub(crate) upload_certs: bool,
-    /// Bring a cluster back from this file, which `kijabi backup cluster` has made.
+    /// Bring a cluster back from this file or s3://BUCKET/KEY, which `kijabi backup cluster` has made.
     #[arg(
         long,
         conflicts_with_all = [
@@ -105,7 +111,7 @@ pub(crate) struct Init {
             "node_monitor_grace_period",
         ]
     )]
-    pub(crate) from_backup: Option<PathBuf>,
+    pub(crate) from_backup: Option<Location>,
     /// Go on with the stopped cluster of kubeadm on this machine; its files are only read.
     #[arg(
         long,
@@ -142,8 +148,8 @@ fn grace_period(text: &str) -> Result<String, String> {
 /// What `kijabi backup cluster` is given.
 #[derive(Args, Debug)]
 pub(crate) struct BackupCluster {
-    /// File to write.
-    pub(crate) file: PathBuf,
+    /// File to write, or s3://BUCKET/KEY.
+    pub(crate) file: Location,
     #[command(flatten)]
     pub(crate) data: DataDir,
 }

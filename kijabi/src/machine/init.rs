@@ -4,7 +4,7 @@
 //! is finished by running it again.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,6 +14,7 @@ use kijabi_credentials::BootstrapToken;
 use kube::{Api, Client};
 
 use super::bootstrap_token;
+use super::cluster_backup::{Location, Variables};
 use super::preflight::{self, Plan};
 use super::sealed::CertificateKey;
 use super::settings::{Cluster, ControlPlane, Schedule, Settings};
@@ -37,7 +38,8 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let key = certificate_key(machine, args.upload_certs)?;
 
     let old = takeover::find(&args)?;
-    let settings = first_machine(&args, old.as_ref())?;
+    let backup = cluster_backup::fetch(args.from_backup.as_ref(), &data).await?;
+    let settings = first_machine(&args, old.as_ref(), backup.as_deref())?;
     match Settings::load(&data)? {
         Some(before) if before == settings && settings.restored_from.is_some() => {
             say(format_args!(
@@ -49,13 +51,14 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
             say(format_args!("[init] going on with an earlier run"));
         }
         Some(_) => bail!(
-            "{} belongs to a machine with other settings; `kijabi reset` takes it out of its cluster",
+            "{} belongs to a machine with other settings (with --backup-dir=s3://…, the AWS_ variables \
+             count, too); `kijabi reset` takes it out of its cluster",
             data.display()
         ),
         None => {
             say(format_args!("[preflight] checking this machine"));
             preflight::check(&plan(&data, &settings), &machine.ignore_preflight_errors)?;
-            match (&args.from_backup, &old) {
+            match (backup.as_deref(), &old) {
                 (Some(backup), _) => cluster_backup::restore(backup, &data, &settings)?,
                 (None, Some(old)) => old.take_over(&data, &settings)?,
                 (None, None) => cluster_backup::refuse_rest(&data)?,
@@ -86,17 +89,22 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     link_kubeconfig(&data, &machine.admin_kubeconfig)?;
 
     let join = join_command(server, &token, &ca_pem)?;
+    say_how_to_go_on(&data, &join, args.upload_certs.then_some(&key));
+    Ok(())
+}
+
+/// `key` is that of the control plane's certificates, if they were uploaded.
+fn say_how_to_go_on(data: &Path, join: &str, key: Option<&CertificateKey>) {
     say(format_args!("\nThe control plane runs. To use it:"));
     say(format_args!("  export KUBECONFIG={}", data.join(up::ADMIN_KUBECONFIG).display()));
     say(format_args!("\nTo add a worker, run there as root:"));
     say(format_args!("  {join}"));
-    if args.upload_certs {
+    if let Some(key) = key {
         say(format_args!(
             "\nTo add a machine that carries the control plane, too, within two hours:"
         ));
         say(format_args!("  {join} --control-plane --certificate-key {key}"));
     }
-    Ok(())
 }
 
 fn certificate_key(machine: &flags::Machine, uploads: bool) -> anyhow::Result<CertificateKey> {
@@ -119,7 +127,11 @@ pub(super) fn join_command(
     Ok(format!("kijabi join {server} --token {token} --discovery-token-ca-cert-hash {hash}"))
 }
 
-fn first_machine(args: &flags::Init, old: Option<&takeover::Old>) -> anyhow::Result<Settings> {
+fn first_machine(
+    args: &flags::Init,
+    old: Option<&takeover::Old>,
+    backup: Option<&Path>,
+) -> anyhow::Result<Settings> {
     let mut plane = control_plane(&args.machine)?;
     let mut machine = args.machine.clone();
     let (cluster, names, time) = if let Some(old) = old {
@@ -135,7 +147,7 @@ fn first_machine(args: &flags::Init, old: Option<&takeover::Old>) -> anyhow::Res
             cluster.pod_network_cidr.clone_from(range);
         }
         (cluster, old.names.clone(), Some(old.time()?.to_string()))
-    } else if let Some(backup) = &args.from_backup {
+    } else if let Some(backup) = backup {
         let saved = cluster_backup::describe(backup)?;
         (saved.cluster, saved.cert_extra_sans, Some(saved.time))
     } else {
@@ -179,18 +191,31 @@ pub(super) fn machine_settings(
 }
 
 pub(super) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlPlane> {
-    let schedule = |folder: &PathBuf| {
+    let schedule = |folder: &Location| {
         cluster_backup::every(&machine.backup_every).context("--backup-every")?;
-        let folder = std::path::absolute(folder).context("--backup-dir")?;
+        let folder = folder.clone().absolute().context("--backup-dir")?;
+        let s3 = match folder {
+            Location::File(_) => Variables::new(),
+            Location::Object { .. } => {
+                let all = cluster_backup::variables();
+                ensure!(
+                    !all.contains_key("AWS_SESSION_TOKEN"),
+                    "--backup-dir needs lasting credentials: those with AWS_SESSION_TOKEN expire"
+                );
+                all
+            }
+        };
         let every = machine.backup_every.clone();
-        anyhow::Ok(Schedule { folder, every, keep: machine.backup_keep })
+        anyhow::Ok(Schedule { folder, s3, every, keep: machine.backup_keep })
     };
     Ok(ControlPlane {
         bind_port: machine.apiserver_bind_port,
         cert_extra_sans: machine.apiserver_cert_extra_sans.clone(),
+        apiserver_args: Vec::new(),
         store_client_port: STORE_CLIENT_PORT,
         store_peer_port: STORE_PEER_PORT,
         store_joins: String::new(),
+        ingress_ports: machine.ingress_ports,
         backup: machine.backup_dir.as_ref().map(schedule).transpose()?,
     })
 }

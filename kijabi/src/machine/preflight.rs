@@ -11,8 +11,13 @@ use anyhow::bail;
 use super::say;
 
 /// Programs that the node agent runs, and Debian's packages with them.
-const PROGRAMS: [(&str, &str); 4] =
-    [("containerd", "containerd"), ("runc", "runc"), ("nft", "nftables"), ("ip", "iproute2")];
+const PROGRAMS: [(&str, &str); 5] = [
+    ("containerd", "containerd"),
+    ("runc", "runc"),
+    ("busybox", "busybox-static"),
+    ("nft", "nftables"),
+    ("ip", "iproute2"),
+];
 /// Folders that may hold the CNI plug-ins.
 const CNI_FOLDERS: [&str; 2] = ["/opt/cni/bin", "/usr/lib/cni"];
 /// Free space that the data folder should have.

@@ -166,6 +166,19 @@ async fn start_control_plane_clients(
     roles
         .start("the controllers", async move { Ok(kijabi_controllers::run(options, term).await?) });
 
+    let ports =
+        settings.control_plane.as_ref().map(|plane| plane.ingress_ports).unwrap_or_default();
+    let options = kijabi_ingress::Options {
+        client: via(&pki.component_kubeconfig(up::INGRESS_USER, None)?).await?,
+        address: settings.node_ip,
+        ports: (ports.0, ports.1),
+    };
+    let term = stop.clone();
+    roles.start(
+        "the ingress controller",
+        async move { Ok(kijabi_ingress::run(options, term).await?) },
+    );
+
     let admin = via(&pki.admin_kubeconfig()?).await?;
     if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
         let keeper = Keeper::new(schedule, data, &settings.node_name)
@@ -285,7 +298,8 @@ fn apiserver_config(
     data: &Path,
 ) -> anyhow::Result<kijabi_apiserver::Config> {
     let service_cidr = settings.cluster.service_cidr.parse();
-    Ok(kijabi_apiserver::Config {
+    let flags = cli::SecurityFlags::of(&plane.apiserver_args).context("apiserver-args")?;
+    Ok(flags.apply(kijabi_apiserver::Config {
         listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
         advertise_address: Some(settings.node_ip),
         etcd_endpoints: vec![up::store_socket(data)],
@@ -296,7 +310,7 @@ fn apiserver_config(
         service_account_issuers: settings.cluster.service_account_issuers.clone(),
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()
-    })
+    }))
 }
 
 /// Ends the balancer when it is dropped, and not before: its clients need it to the last.

@@ -10,6 +10,9 @@ use anyhow::{Context as _, ensure};
 use kijabi_apiserver::pki::write_private;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_backup::{Location, Variables};
+use crate::ingress::IngressPorts;
+
 const FILE: &str = "machine.yaml";
 /// The form of the file.
 const VERSION: u32 = 1;
@@ -73,6 +76,9 @@ pub(crate) struct ControlPlane {
     /// More names and addresses for the API server's certificate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cert_extra_sans: Vec<String>,
+    /// More flags of this API server, such as `--audit-log-path=/var/log/audit.log`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) apiserver_args: Vec<String>,
     /// Port of the store for clients with a certificate.
     pub(crate) store_client_port: u16,
     /// Port of the store for its other members.
@@ -80,6 +86,9 @@ pub(crate) struct ControlPlane {
     /// The store's members when this one was added, as `name=url,…`; empty for the first one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) store_joins: String,
+    /// Ports at which Ingresses are served, once there are any, or `none`.
+    #[serde(default, skip_serializing_if = "IngressPorts::are_usual")]
+    pub(crate) ingress_ports: IngressPorts,
     /// Backups of the cluster that this machine makes when no other one does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<Schedule>,
@@ -89,8 +98,11 @@ pub(crate) struct ControlPlane {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Schedule {
-    /// Where they go.
-    pub(crate) folder: PathBuf,
+    /// Where they go: a folder, or `s3://BUCKET/KEY`.
+    pub(crate) folder: Location,
+    /// The `AWS_…` variables that the store of the bucket is reached with.
+    #[serde(default, skip_serializing_if = "Variables::is_empty")]
+    pub(crate) s3: Variables,
     /// The time between two of them, such as 12h.
     pub(crate) every: String,
     /// How many are kept.
@@ -177,10 +189,17 @@ mod tests {
         written.control_plane = Some(ControlPlane {
             bind_port: 6443,
             cert_extra_sans: vec!["api.example.org".into()],
+            apiserver_args: vec!["--audit-log-path=-".into()],
             store_client_port: 2379,
             store_peer_port: 2380,
             store_joins: "m1=https://192.0.2.1:2380".into(),
-            backup: Some(Schedule { folder: "/backups".into(), every: "12h".into(), keep: 5 }),
+            backup: Some(Schedule {
+                folder: "s3://backups/m1".parse().unwrap(),
+                s3: Variables::from([("AWS_REGION".into(), "eu-central-1".into())]),
+                every: "12h".into(),
+                keep: 5,
+            }),
+            ingress_ports: IngressPorts(0, 0),
         });
         written.save(folder.path()).unwrap();
         assert_eq!(Settings::load(folder.path()).unwrap(), Some(written));

@@ -38,6 +38,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Apiserver(args) => component::run(|shutdown| apiserver(args, shutdown)),
         Command::Scheduler(args) => component::run(|shutdown| scheduler(args, shutdown)),
         Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),
+        Command::Ingress(args) => component::run(|shutdown| ingress(args, shutdown)),
         Command::Agent(args) => component::run(|shutdown| agent::agent(*args, shutdown)),
         Command::Backup(args) => backup::backup(args),
         Command::Import(args) => backup::import(&args),
@@ -106,6 +107,13 @@ async fn scheduler(
     let client = component::client_of_file(&args.kubeconfig).await?;
     let options = kijabi_scheduler::Options { client, identity: election_identity() };
     Ok(kijabi_scheduler::run(options, shutdown).await?)
+}
+
+async fn ingress(args: cli::Ingress, shutdown: kijabi_base::tasks::Shutdown) -> anyhow::Result<()> {
+    let client = component::client_of_file(&args.kubeconfig).await?;
+    let ports = (args.ports.0, args.ports.1);
+    let options = kijabi_ingress::Options { client, address: args.address, ports };
+    Ok(kijabi_ingress::run(options, shutdown).await?)
 }
 
 async fn controllers(

@@ -46,15 +46,16 @@ fn figures_of_faults() {
             println!("{}", row(&mut trial, fault, leads));
         }
     }
-    // The machines go on with them.
-    let disks = std::mem::take(&mut trial.disks);
-    let gone = trial.gone.clone();
     trial.end();
+}
 
-    // In a trial of its own: by wrong clocks it cannot be told from logs who led when.
+/// Apart from the others: by wrong clocks it cannot be told from logs who led when.
+#[test]
+#[ignore = "takes minutes; for figures; needs Debian's libfaketime"]
+#[allow(clippy::print_stdout, reason = "its result")]
+fn figures_of_wrong_clocks() {
+    let lab = Lab::start(3, 2);
     let mut trial = Trial::start(&lab);
-    // The logs tell of the first trial, too.
-    trial.gone = gone;
     for machine in MASTERS {
         trial.befall(Fault::Kill, machine);
         let file = clock_file(&lab, machine);
@@ -79,7 +80,6 @@ fn figures_of_faults() {
     }
     assert_eq!(trial.changes_of_office(), before, "an office has changed hands for a wrong clock");
     trial.end();
-    drop(disks);
 }
 
 /// One fault from its beginning to its end.

@@ -38,6 +38,7 @@ mod store_process;
 mod store_proxy;
 mod store_replace;
 mod store_watch;
+mod streams;
 mod takeover;
 mod walkthrough;
 mod workloads;

@@ -3,9 +3,10 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use kijabi_tests::lab::Lab;
+use kijabi_tests::s3::Store;
 use kijabi_tests::{kubectl, process};
 
 use super::machines::{TOKEN, until};
@@ -21,7 +22,10 @@ const ON_WORKER: &str = r#"--overrides={"spec":{"nodeName":"w1-k8s"}}"#;
 pub(crate) fn kijabi(lab: &Lab, machine: &str, arguments: &str) -> Result<String, String> {
     let mut command = vec!["kijabi"];
     command.extend(arguments.split_whitespace());
-    let output = lab.run(machine, &command);
+    said(&lab.run(machine, &command))
+}
+
+fn said(output: &Output) -> Result<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
@@ -69,17 +73,22 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
 
     a_lost_machine_is_replaced_by_one_command(&lab);
 
-    let (backup, old) = (beside(&lab, "cluster.tar"), beside(&lab, "old.conf"));
+    // On a machine that is not lost.
+    let store = Store::start(&lab.place("w1-k8s"), ([192, 168, 1, 101], 9_000).into());
+    let old = beside(&lab, "old.conf");
     let data = lab.data("m-k8s");
-    kijabi(&lab, "m-k8s", &format!("backup cluster {backup} --data-dir {data}")).unwrap();
+    for name in ["whole.tar", "cut.tar"] {
+        let backup = format!("backup cluster s3://kijabi/by-hand/{name} --data-dir {data}");
+        with_store(&lab, "m-k8s", &store, &backup).unwrap();
+    }
+    store.cut("by-hand/cut.tar");
     lab.kubectl("m-k8s", "create configmap later").unwrap();
     fs::copy(format!("{data}/admin.conf"), &old).unwrap();
     for lost in ["m-k8s", "m2-k8s", "m3-k8s", "w2-k8s"] {
         lose(&lab, lost);
     }
     // At an address that nobody knows for it.
-    let folder = beside(&lab, "backups");
-    a_cluster_comes_back(&lab, &backup, &folder);
+    a_cluster_comes_back(&lab, &store);
 
     let found = lab.kubectl("w2-k8s", "get configmap -o name").unwrap();
     assert!(found.contains("kept") && !found.contains("later"), "{found}");
@@ -97,30 +106,41 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
     assert_eq!(container(&lab, "w2-k8s", "stays"), before, "its pod has not noticed");
     until(
         "a backup that nobody asked for",
-        || {
-            let files = fs::read_dir(&folder).map_err(|error| error.to_string())?;
-            Ok(files.flatten().map(|file| file.file_name().display().to_string()).collect())
-        },
-        |names| names.starts_with("cluster-") && names.ends_with("Z.tar"),
+        || Ok(store.keys().join(" ")),
+        |keys| keys.contains("by-itself/cluster-") && keys.ends_with("Z.tar"),
     );
     // There are machines that belong to no cluster any more.
     takeover::a_cluster_of_kubeadm_goes_on(&lab, &PathBuf::from(beside(&lab, "old")));
 }
 
 /// On the machine `w2-k8s`; the worker `w1-k8s` follows.
-fn a_cluster_comes_back(lab: &Lab, backup: &str, folder: &str) {
+fn a_cluster_comes_back(lab: &Lab, store: &Store) {
     let machine = as_machine(lab, "w2-k8s", "192.168.1.102");
-    let cut = beside(lab, "cut.tar");
-    let whole = fs::read(backup).unwrap();
-    fs::write(&cut, &whole[..whole.len() / 2]).unwrap();
-    let refused = kijabi(lab, "w2-k8s", &format!("init --from-backup {cut} {machine}"));
+    let init = |backup: &str| {
+        let from = format!("init --from-backup s3://kijabi/by-hand/{backup}");
+        with_store(
+            lab,
+            "w2-k8s",
+            store,
+            &format!("{from} --backup-dir s3://kijabi/by-itself {machine}"),
+        )
+    };
+    let refused = init("cut.tar");
     assert!(refused.as_ref().is_err_and(|why| why.contains("was cut short")), "{refused:?}");
-
-    let init = format!("init --from-backup {backup} --backup-dir {folder}");
-    kijabi(lab, "w2-k8s", &format!("{init} {machine}")).unwrap();
+    init("whole.tar").unwrap();
     let worker = as_machine(lab, "w1-k8s", "192.168.1.101");
     let join = format!("join 192.168.1.102:6443 {TRUSTING} {worker}");
     kijabi(lab, "w1-k8s", &join).unwrap();
+}
+
+/// Runs `kijabi` on a machine, with the variables that lead to the store.
+fn with_store(lab: &Lab, machine: &str, store: &Store, arguments: &str) -> Result<String, String> {
+    let variables = store.variables();
+    let mut command = vec!["env"];
+    command.extend(variables.iter().map(String::as_str));
+    command.push("kijabi");
+    command.extend(arguments.split_whitespace());
+    said(&lab.run(machine, &command))
 }
 
 fn a_lost_machine_is_replaced_by_one_command(lab: &Lab) {

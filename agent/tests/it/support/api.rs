@@ -8,7 +8,10 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
-use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Event, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+};
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_agent::api::{ApiError, ObjectChanges, ObjectSource, PodChange};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -18,6 +21,8 @@ use tokio::sync::{broadcast, watch};
 struct Objects {
     pods: BTreeMap<String, Value>,
     config_maps: BTreeMap<String, ConfigMap>,
+    /// Bound, each with the volume of its name.
+    claims: BTreeMap<String, (PersistentVolumeClaim, PersistentVolume)>,
     events: Vec<Event>,
     counter: u64,
 }
@@ -75,6 +80,17 @@ impl FakeApi {
         let map = serde_json::from_value(json!({"data": data})).unwrap();
         self.objects.lock().config_maps.insert(name.to_owned(), map);
         self.map_changes.send_replace(());
+    }
+
+    /// Creates a claim that is bound to a volume with this spec.
+    pub(crate) fn claim(&self, name: &str, volume: &Value) {
+        let claim = json!({"metadata": {"namespace": "default", "name": name, "uid": name},
+            "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
+        let mut spec = volume.clone();
+        spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
+        let volume = json!({"metadata": {"name": name}, "spec": spec});
+        let both = serde_json::from_value(json!([claim, volume])).unwrap();
+        self.objects.lock().claims.insert(name.to_owned(), both);
     }
 
     /// Deletes a ConfigMap.
@@ -171,6 +187,24 @@ impl ObjectSource for FakeApi {
     }
 
     async fn secret(&self, _: &str, _: &str) -> Result<Option<Secret>, ApiError> {
+        Ok(None)
+    }
+
+    async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiError> {
+        Ok(self.objects.lock().claims.get(name).map(|(claim, _)| claim.clone()))
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiError> {
+        Ok(self.objects.lock().claims.get(name).map(|(_, volume)| volume.clone()))
+    }
+
+    async fn csi_driver(&self, name: &str) -> Result<Option<CSIDriver>, ApiError> {
+        let driver = json!({"metadata": {"name": name}, "spec": {"podInfoOnMount": true, "attachRequired": false,
+            "volumeLifecycleModes": ["Persistent", "Ephemeral"]}});
+        Ok(serde_json::from_value(driver).ok())
+    }
+
+    async fn attachment(&self, _: &str) -> Result<Option<VolumeAttachment>, ApiError> {
         Ok(None)
     }
 

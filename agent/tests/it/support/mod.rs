@@ -81,6 +81,11 @@ impl World {
         world
     }
 
+    /// Where CSI drivers register.
+    pub(crate) fn kubelet_dir(&self) -> std::path::PathBuf {
+        self.folder.0.path().join("kubelet")
+    }
+
     /// Where the node server listens.
     pub(crate) fn server(&self) -> std::net::SocketAddr {
         self.server.expect("start_serving was called")
@@ -116,10 +121,17 @@ impl World {
                 cluster_domain: "cluster.local".to_owned(),
                 cgroup: paths.cgroup(),
             },
-            volumes: Some(Volumes::new(&paths)),
+            volumes: Some(Volumes::new(&paths, "node", folder.0.path().join("kubelet"))),
             pulls: tokio::sync::Semaphore::new(2),
             known: Known::default(),
+            stats: kijabi_agent::stats::Stats::default(),
+            orders: kijabi_agent::eviction::Orders::default(),
+            isolation: None,
         });
+        if let Some(volumes) = &shared.volumes {
+            let registry = volumes.follow_drivers(None, shutdown.clone());
+            kijabi_base::tasks::spawn("drivers", registry);
+        }
         let run = kijabi_agent::pod::run(shared.clone(), shutdown.clone());
         let agent = kijabi_base::tasks::spawn("agent", run);
         Self { folder, paths, api, runtime, shutdown, agent, shared, server: None }

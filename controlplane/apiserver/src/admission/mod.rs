@@ -10,6 +10,7 @@ mod escalation;
 mod expressions;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod ingress_class;
 mod limit_ranger;
 pub mod matching;
 mod namespace_lifecycle;
@@ -23,6 +24,7 @@ mod reserve;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod tolerations;
@@ -71,6 +73,9 @@ impl Operation {
         }
     }
 }
+
+/// The label of an EndpointSlice that names its Service.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The options of a request that has none.
 static NO_OPTIONS: Value = Value::Null;
@@ -234,6 +239,19 @@ pub trait Objects: Send + Sync {
         })
     }
 
+    /// The EndpointSlices of a Service, as fresh as the watch cache.
+    fn slices_of<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let mut all = self.list_in("discovery.k8s.io", "endpointslices", namespace).await?;
+            all.retain(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
+            Ok(all)
+        })
+    }
+
     /// The pods of a namespace that are on a node, as fresh as the watch cache.
     fn pods_on<'a>(
         &'a self,
@@ -297,11 +315,13 @@ pub trait Plugin: Send + Sync {
 /// What plugins look up in objects, compiled; the caches of their kinds keep it up to date.
 #[derive(Clone, Debug, Default)]
 pub struct Policies {
+    ingress_classes: Arc<ingress_class::DefaultClasses>,
     limits: Arc<limit_ranger::LimitRanges>,
     priorities: Arc<priority::PriorityClasses>,
     quotas: Arc<resource_quota::Quotas>,
     runtimes: Arc<runtime_class::RuntimeClasses>,
     security: Arc<pod_security::Policies>,
+    storage: Arc<storage::StorageClasses>,
     topology: Arc<topology_labels::Topology>,
     mutating_webhooks: Arc<webhook::Configurations>,
     validating_webhooks: Arc<webhook::Configurations>,
@@ -320,8 +340,10 @@ impl Policies {
             ("", "namespaces", self.security.clone()),
             ("", "nodes", self.topology.clone()),
             ("", "resourcequotas", self.quotas.clone()),
+            ("networking.k8s.io", "ingressclasses", self.ingress_classes.clone()),
             ("node.k8s.io", "runtimeclasses", self.runtimes.clone()),
             ("scheduling.k8s.io", "priorityclasses", self.priorities.clone()),
+            ("storage.k8s.io", "storageclasses", self.storage.clone()),
             (webhook::GROUP, "mutatingwebhookconfigurations", mutating.clone()),
             (webhook::GROUP, "validatingwebhookconfigurations", validating.clone()),
             (webhook::GROUP, "mutatingadmissionpolicies", self.mutating.clone()),
@@ -346,8 +368,7 @@ impl std::fmt::Debug for Chain {
 }
 
 impl Chain {
-    // Differs from Kubernetes: the plugins for storage and ingress do not run, for the kinds that
-    // configure them are not served.
+    // Differs from Kubernetes: ClusterTrustBundleAttest does not run, for its kind is not served.
     /// The plugins that Kubernetes runs by default, as far as their kinds are served, in its order.
     pub fn standard(
         objects: &Arc<dyn Objects>,
@@ -366,13 +387,15 @@ impl Chain {
             Box::new(pod_security::PodSecurity::new(policies.security.clone(), objects.clone())),
             Box::new(priority::Priority::new(policies.priorities.clone(), objects.clone())),
             Box::new(tolerations::DefaultTolerationSeconds),
-            // DefaultStorageClass, StorageObjectInUseProtection, PersistentVolumeClaimResize
+            Box::new(storage::DefaultStorageClass(policies.storage.clone())),
+            Box::new(storage::StorageObjectInUseProtection),
+            Box::new(storage::Resize::new(policies.storage.clone(), objects.clone())),
             Box::new(runtime_class::RuntimeClass::new(policies.runtimes.clone(), objects.clone())),
             Box::new(certificates::SignerRight::approval(authorizer.clone())),
             Box::new(certificates::SignerRight::signing(authorizer.clone())),
             // ClusterTrustBundleAttest
             Box::new(certificates::SubjectRestriction),
-            // DefaultIngressClass
+            Box::new(ingress_class::DefaultIngressClass::new(policies.ingress_classes.clone())),
             Box::new(topology_labels::PodTopologyLabels::new(policies.topology.clone())),
             // What follows comes last, in this order.
             Box::new(policy::Mutating(policy::Source {

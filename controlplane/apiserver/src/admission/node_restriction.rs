@@ -92,10 +92,21 @@ fn check(attributes: &Attributes<'_>, object: Option<&Value>) -> Result<(), ApiE
     let refused = match (attributes.kind.group, attributes.kind.plural) {
         ("", "pods") => pod(attributes, node, object),
         ("", "nodes") => own_node(attributes, node, object),
+        ("", "persistentvolumes") => volume(attributes, node, object),
         ("coordination.k8s.io", "leases") => lease(attributes, node, object),
+        ("storage.k8s.io", "csinodes") => (name_of(attributes, object) != Some(node)).then(|| {
+            "can only access CSINode with the same name as the requesting node".to_owned()
+        }),
         _ => None,
     };
     refused.map_or(Ok(()), |why| Err(attributes.forbidden(&why)))
+}
+
+fn name_of<'a>(attributes: &Attributes<'a>, object: Option<&'a Value>) -> Option<&'a str> {
+    match attributes.name {
+        "" => object?["metadata"]["name"].as_str(),
+        name => Some(name),
+    }
 }
 
 fn is_on(pod: Option<&Value>, node: &str) -> bool {
@@ -194,6 +205,20 @@ fn own_node(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> 
         }
         Operation::Delete | Operation::Connect => None,
     }
+}
+
+/// A node takes its finalizer off a volume when the data is gone, and changes nothing else of it.
+fn volume(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Option<String> {
+    let rest = |volume: &Value| {
+        let mut rest = volume.clone();
+        for field in ["finalizers", "managedFields", "resourceVersion"] {
+            rest["metadata"][field] = Value::Null;
+        }
+        rest
+    };
+    let is_same = attributes.old.map(&rest) == object.map(&rest);
+    let is_fine = attributes.subresource.is_empty() && is_same;
+    (!is_fine).then(|| format!("node {node:?} can only take finalizers off persistent volumes"))
 }
 
 /// Labels below Kubernetes' own domains, but for those that describe the machine.

@@ -21,25 +21,25 @@ const NAMESPACES_MAX: usize = 10_000;
 /// When the cache of a kind was last known to be complete, by namespace.
 pub(super) struct Recent {
     objects: Arc<dyn Objects>,
-    plural: &'static str,
+    resource: (&'static str, &'static str),
     looked: Mutex<HashMap<Box<str>, Instant>>,
 }
 
 impl Recent {
-    /// For one of the core group's kinds.
-    pub(super) fn new(objects: Arc<dyn Objects>, plural: &'static str) -> Self {
-        Self { objects, plural, looked: Mutex::default() }
+    /// For a group and plural.
+    pub(super) fn new(objects: Arc<dyn Objects>, resource: (&'static str, &'static str)) -> Self {
+        Self { objects, resource, looked: Mutex::default() }
     }
 
     /// Brings the cache up to date if that was not done lately for this namespace, and tells whether
-    /// it did.
+    /// it did. The namespace is empty for what is in none.
     pub(super) async fn catch_up(&self, namespace: &str) -> Result<bool, ApiError> {
         let now = clock::now();
         let is_good = |at: &Instant| now.duration_since(*at) < GOOD_FOR;
         if self.looked.lock().get(namespace).is_some_and(is_good) {
             return Ok(false);
         }
-        self.objects.catch_up("", self.plural).await?;
+        self.objects.catch_up(self.resource.0, self.resource.1).await?;
         let mut looked = self.looked.lock();
         if looked.len() >= NAMESPACES_MAX {
             looked.retain(|_, at| is_good(at));

@@ -22,25 +22,26 @@ pub(crate) struct Topology(RwLock<HashMap<Box<str>, Map<String, Value>>>);
 
 impl View for Topology {
     fn replace(&self, objects: &[(&str, Value)]) {
-        self.0.write().clear();
-        for (name, object) in objects {
-            self.change(name, Some(object));
-        }
+        let own = objects.iter().map(|(name, object)| ((*name).into(), own_labels(object)));
+        *self.0.write() = own.filter(|(_, own)| !own.is_empty()).collect();
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {
-        let all = object.map(|node| &node["metadata"]["labels"]);
-        let own = LABELS.iter().filter_map(|label| {
-            let value = all?.get(label).filter(|value| value.is_string())?;
-            Some(((*label).to_owned(), value.clone()))
-        });
-        let own: Map<String, Value> = own.collect();
+        let own = object.map(own_labels).unwrap_or_default();
         if own.is_empty() {
             self.0.write().remove(place);
         } else {
             self.0.write().insert(place.into(), own);
         }
     }
+}
+
+fn own_labels(node: &Value) -> Map<String, Value> {
+    let own = LABELS.iter().filter_map(|label| {
+        let value = node["metadata"]["labels"].get(label).filter(|value| value.is_string())?;
+        Some(((*label).to_owned(), value.clone()))
+    });
+    own.collect()
 }
 
 /// The plugin.

@@ -18,7 +18,7 @@ use crate::cache::{Selection, Start, Step, WatchCache};
 use crate::discovery::RemoteVersion;
 use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::loopback::Loopback;
-use crate::outbound::Destination;
+use crate::outbound::{Destination, ready};
 use crate::registry::Registry;
 use crate::status::ApiError;
 use crate::storage::Revision;
@@ -96,6 +96,8 @@ impl Availability {
             described.push(description);
             self.tell(cache, name, outcome.err()).await?;
         }
+        // Clients prefer the first version of a group.
+        described.sort_by_key(|one| std::cmp::Reverse(one.priority));
         if *before != described {
             *self.aggregation.0.described.write() = Arc::new(described);
         }
@@ -128,7 +130,7 @@ impl Availability {
     async fn ask(&self, server: &Destination, path: &str) -> Result<Value, String> {
         let registry = &*self.aggregation.0.registry;
         let asking = async {
-            let response = server.forward(registry, own_request(path)).await?;
+            let response = server.forward(registry, own_request(path)?).await?;
             let status = response.status();
             if !status.is_success() {
                 return Err(format!("bad status from {path}: {}", status.as_u16()));
@@ -165,17 +167,11 @@ impl Availability {
             return Err(("ServicePortError", why));
         };
         let port_name = port["name"].as_str().unwrap_or_default();
-        let Some(endpoints) = registry.get(at("endpoints")).await.map_err(unknown)? else {
+        let Some(ready) = ready(&**registry, namespace, name, &port["name"]).await else {
             let why = format!("cannot find endpointslices for service/{name} in {namespace:?}");
             return Err(("EndpointsNotFound", why));
         };
-        let mut subsets = endpoints["subsets"].as_array().into_iter().flatten();
-        let has_ready = subsets.any(|subset| {
-            let mut ports = subset["ports"].as_array().into_iter().flatten();
-            subset["addresses"].as_array().is_some_and(|all| !all.is_empty())
-                && ports.any(|one| one["name"].as_str().unwrap_or_default() == port_name)
-        });
-        if has_ready {
+        if !ready.is_empty() {
             return Ok(());
         }
         let why = format!(

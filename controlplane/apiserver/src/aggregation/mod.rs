@@ -12,11 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, Request, StatusCode, Uri};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
+use http::uri::InvalidUri;
+use http::{Method, Request, StatusCode};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_meta::kinds::apiservice;
 use parking_lot::RwLock;
@@ -27,6 +24,7 @@ use crate::body::{self, RequestBody};
 use crate::cache::View;
 use crate::discovery::RemoteVersion;
 use crate::exchange::{self, ApiRequest, Response};
+use crate::forward;
 use crate::loopback::Loopback;
 use crate::outbound::Destination;
 use crate::pki::{FrontProxy, KeyCert};
@@ -52,17 +50,6 @@ const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
 /// The same for the name of a header.
 const HEADER_LETTERS: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Headers that belong to one connection, not to the request.
-const OF_CONNECTIONS: [HeaderName; 8] = [
-    header::CONNECTION,
-    header::HOST,
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TE,
-    header::TRAILER,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
 
 /// The servers that extend this one.
 #[derive(Clone, Debug)]
@@ -158,14 +145,6 @@ impl Aggregation {
         self.0.described.read().clone()
     }
 
-    /// Joins both connections, on which another protocol is spoken from now on.
-    fn join(&self, client: OnUpgrade, mut response: http::Response<Incoming>) -> Response {
-        let server = hyper::upgrade::on(&mut response);
-        let shutdown = self.0.registry.shutdown().clone();
-        tasks::spawn_until("extension-stream", shutdown, converse(client, server));
-        response.map(|_| body::full(""))
-    }
-
     /// Whether another server answers a request.
     pub fn has(&self, info: &RequestInfo) -> bool {
         self.find(info).is_some()
@@ -201,41 +180,26 @@ impl Aggregation {
         };
         let ApiRequest { info, user, method, headers, body, upgrade, .. } = request;
         let protocol = headers.get(header::UPGRADE).cloned();
-        let mut forwarded = forwarded(&info, &user, method, headers, body);
+        let mut forwarded = match forwarded(&info, &user, method, headers, body) {
+            Ok(forwarded) => forwarded,
+            Err(why) => return exchange::text(StatusCode::BAD_REQUEST, format!("{why}\n")),
+        };
         let change = upgrade.zip(protocol);
         if let Some((_, protocol)) = &change {
-            let headers = forwarded.headers_mut();
-            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-            headers.insert(header::UPGRADE, protocol.clone());
+            forward::ask_for(forwarded.headers_mut(), protocol.clone());
         }
         match (destination.forward(&*self.0.registry, forwarded).await, change) {
             (Ok(response), Some((client, _)))
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
             {
-                self.join(client, response)
+                forward::join(client, response, self.0.registry.shutdown(), ())
             }
-            (Ok(response), _) => {
-                let (mut parts, body) = response.into_parts();
-                strip(&mut parts.headers);
-                http::Response::from_parts(
-                    parts,
-                    body.map_err(std::io::Error::other).boxed_unsync(),
-                )
-            }
+            (Ok(response), _) => forward::answer(response),
             (Err(why), _) => {
                 let text = format!("error trying to reach service: {why}\n");
                 exchange::text(StatusCode::SERVICE_UNAVAILABLE, text)
             }
         }
-    }
-}
-
-/// Passes on what both sides say, until one of them ends.
-async fn converse(client: OnUpgrade, server: OnUpgrade) {
-    let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
-    let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
-    if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
-        tracing::debug!(%error, "a stream with an extension of the API ended");
     }
 }
 
@@ -246,26 +210,21 @@ fn forwarded(
     method: Method,
     mut headers: HeaderMap,
     body: RequestBody,
-) -> Request<RequestBody> {
+) -> Result<Request<RequestBody>, String> {
     let mut target = utf8_percent_encode(&info.path, PATH_LETTERS).to_string();
     if !info.query.pairs().is_empty() {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(info.query.pairs());
         target = format!("{target}?{}", query.finish());
     }
-    strip(&mut headers);
+    forward::strip(&mut headers);
     identify(&mut headers, user);
     let mut request = Request::new(body);
     *request.method_mut() = method;
-    *request.uri_mut() = target.parse().unwrap_or_else(|_| Uri::from_static("/"));
+    // It is longer than it came where letters were written plainly.
+    *request.uri_mut() = target.parse().map_err(|error: InvalidUri| error.to_string())?;
     *request.headers_mut() = headers;
-    request
-}
-
-fn strip(headers: &mut HeaderMap) {
-    for name in OF_CONNECTIONS {
-        headers.remove(name);
-    }
+    Ok(request)
 }
 
 /// Says who asks, in the headers that only a front proxy may send.
@@ -294,7 +253,7 @@ fn identify(headers: &mut HeaderMap, user: &User) {
 }
 
 /// A question of this server's own.
-fn own_request(path: &str) -> Request<RequestBody> {
+fn own_request(path: &str) -> Result<Request<RequestBody>, String> {
     let user = User { name: OWN_USER.into(), groups: vec![MASTERS.into()], ..User::default() };
     let info = RequestInfo { path: path.into(), ..RequestInfo::default() };
     let mut headers = HeaderMap::new();
@@ -319,7 +278,8 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, HeaderValue::from_static("x"));
         headers.insert(header::HOST, HeaderValue::from_static("here"));
-        let request = forwarded(&info.unwrap(), &user, Method::GET, headers, body::full(""));
+        let request =
+            forwarded(&info.unwrap(), &user, Method::GET, headers, body::full("")).unwrap();
         assert_eq!(request.uri(), "/apis/a.b/v1/x/a%20b?watch=1&l=a%3Db");
         let shown: Vec<_> = request
             .headers()
@@ -336,5 +296,9 @@ mod tests {
                 "x-remote-extra-x%2fy: 1"
             ]
         );
+        let long =
+            RequestInfo { path: format!("/apis/{}", "<".repeat(40_000)), ..Default::default() };
+        let refused = forwarded(&long, &user, Method::GET, HeaderMap::new(), body::full(""));
+        assert!(refused.is_err(), "it is not the request for another path");
     }
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Aggregation, GROUP, PATH, PLURAL, authentication};
 use crate::cache::Selection;
+use crate::discovery::priority;
 use crate::loopback::Loopback;
 use crate::pki::FrontProxy;
 use crate::registry::Registry;
@@ -21,8 +22,6 @@ const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 const RETRY: Duration = Duration::from_millis(500);
 /// How often it is looked whether somebody has deleted one.
 const PERIOD: Duration = Duration::from_secs(30);
-/// The priority of groups that custom resources make.
-const CUSTOM: (i64, i64) = (1_000, 100);
 
 /// The upkeep of these objects.
 pub(super) struct Registration {
@@ -107,7 +106,7 @@ fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
         let (group, version) = (kind.group, kind.version);
         let name = format!("{version}.{group}");
         let is_custom = kind.custom.is_some();
-        let (of_group, of_version) = if is_custom { CUSTOM } else { priority(group, version) };
+        let (of_group, of_version) = priority(kind);
         all.entry(name).or_insert_with_key(|name| {
             json!({
                 "metadata": {
@@ -124,31 +123,4 @@ fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
         });
     }
     all
-}
-
-/// The place of a group, and of a version in it, in lists.
-fn priority(group: &str, version: &str) -> (i64, i64) {
-    let of_group = match group {
-        "" => return (18_000, 1),
-        "apps" => 17_800,
-        "events.k8s.io" => 17_750,
-        "authentication.k8s.io" => 17_700,
-        "authorization.k8s.io" => 17_600,
-        "autoscaling" => 17_500,
-        "batch" => 17_400,
-        "certificates.k8s.io" => 17_300,
-        "networking.k8s.io" => 17_200,
-        "policy" => 17_100,
-        "rbac.authorization.k8s.io" => 17_000,
-        "storage.k8s.io" => 16_800,
-        "apiextensions.k8s.io" | "admissionregistration.k8s.io" => 16_700,
-        "scheduling.k8s.io" => 16_600,
-        "coordination.k8s.io" => 16_500,
-        "node.k8s.io" => 16_300,
-        "discovery.k8s.io" => 16_200,
-        "flowcontrol.apiserver.k8s.io" => 16_100,
-        "resource.k8s.io" => 15_900,
-        _ => 15_000,
-    };
-    (of_group, if (group, version) == ("autoscaling", "v2") { 30 } else { 15 })
 }

@@ -5,12 +5,14 @@
 //! freed after it is gone, so a crash in between leaves one taken too many, never two holders.
 
 mod pool;
+mod ranges;
 mod repair;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kijabi_base::rng;
@@ -24,6 +26,7 @@ use crate::status::ApiError;
 use crate::storage::Client;
 use pool::{Member, Owner, Pool};
 
+pub use ranges::Ranges;
 pub use repair::Repair;
 
 /// Guesses before all claims are read to find a free member.
@@ -36,15 +39,15 @@ const ROUNDS: usize = 8;
 pub struct Services {
     addresses: Pool,
     ports: Pool,
-    range: Ipv4Cidr,
+    ranges: Arc<Ranges>,
     port_range: (u16, u16),
 }
 
 impl Services {
     /// An allocator of the given ranges in a store.
-    pub fn new(client: Client, range: Ipv4Cidr, port_range: (u16, u16)) -> Self {
+    pub fn new(client: Client, ranges: Arc<Ranges>, port_range: (u16, u16)) -> Self {
         let addresses = Pool::new(client.clone(), Member::Address);
-        Self { addresses, ports: Pool::new(client, Member::Port), range, port_range }
+        Self { addresses, ports: Pool::new(client, Member::Port), ranges, port_range }
     }
 
     async fn reserve_all(
@@ -113,11 +116,11 @@ impl Services {
     fn port_count(&self) -> u32 {
         u32::from(self.port_range.1 - self.port_range.0) + 1
     }
+}
 
-    /// Addresses below this offset are for those who ask for one, while there are others.
-    fn static_addresses(&self) -> u32 {
-        (self.range.size() / 16).clamp(16, 256).min(self.range.size() / 2)
-    }
+/// Addresses below this offset are for those who ask for one, while there are others.
+fn static_addresses(range: Ipv4Cidr) -> u32 {
+    (range.size() / 16).clamp(16, 256).min(range.size() / 2)
 }
 
 impl Allocator for Services {
@@ -204,13 +207,11 @@ impl Taking<'_> {
 
     /// Takes the asked address, or says why not.
     async fn refusal_of_address(&mut self, asked: &str) -> Result<Option<String>, ApiError> {
-        let range = self.services.range;
-        let Ok(address) = asked.parse::<Ipv4Addr>() else {
-            return Ok(Some("the provided network does not match the current range".into()));
-        };
-        let Some(offset) = range.offset_of(address) else {
-            return Ok(Some("the provided network does not match the current range".into()));
-        };
+        const ELSEWHERE: &str = "the provided network does not match the current range";
+        let Ok(address) = asked.parse::<Ipv4Addr>() else { return Ok(Some(ELSEWHERE.into())) };
+        let ranges = self.services.ranges.all().into_iter();
+        let mut fitting = ranges.filter_map(|range| Some((range, range.offset_of(address)?)));
+        let Some((range, offset)) = fitting.next() else { return Ok(Some(ELSEWHERE.into())) };
         if offset == 0 || offset == range.size() - 1 {
             return Ok(Some(format!(
                 "the provided IP ({address}) is not in the valid range. The range of valid IPs is {range}"
@@ -221,14 +222,19 @@ impl Taking<'_> {
     }
 
     async fn next_address(&mut self) -> Result<Option<String>, ApiError> {
-        let (range, reserved) = (self.services.range, self.services.static_addresses());
-        let name = move |offset: u32| range.nth(offset).map(|a| a.to_string()).unwrap_or_default();
-        // The last address of a range is its broadcast address, the first its network's.
-        let last = range.size() - 1;
-        if let Some(found) = self.next(Member::Address, reserved..last, name).await? {
-            return Ok(Some(found));
+        for range in self.services.ranges.all() {
+            let reserved = static_addresses(range);
+            let name =
+                move |offset: u32| range.nth(offset).map(|a| a.to_string()).unwrap_or_default();
+            // The last address of a range is its broadcast address, the first its network's.
+            let last = range.size() - 1;
+            for offsets in [reserved..last, 1..reserved] {
+                if let Some(found) = self.next(Member::Address, offsets, name).await? {
+                    return Ok(Some(found));
+                }
+            }
         }
-        self.next(Member::Address, 1..reserved, name).await
+        Ok(None)
     }
 
     async fn take_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {

@@ -37,7 +37,7 @@ pub(super) struct Owner {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) name: String,
-    /// None if the claim cannot be read. It is one all the same.
+    /// None if the claim cannot be read or is not a service's. It is one all the same.
     pub(super) owner: Option<Owner>,
     pub(super) revision: Revision,
 }
@@ -89,7 +89,7 @@ impl Pool {
         let Ok(key) = self.key(name) else { return };
         match self.client.get(&key).await {
             Ok((Some(record), _)) => {
-                let held = record.object().ok().map(|object| owner_of(&object));
+                let held = record.object().ok().and_then(|object| owner_of(&object));
                 if held.as_ref() == Some(owner) {
                     self.release(name, record.revision).await;
                 }
@@ -107,7 +107,7 @@ impl Pool {
         while let Some(page) = pages.next().await? {
             all.extend(page.records.iter().filter_map(|record| {
                 let name = range.rest_of(&record.key)?.to_owned();
-                let owner = record.object().ok().map(|object| owner_of(&object));
+                let owner = record.object().ok().and_then(|object| owner_of(&object));
                 Some(Claim { name, owner, revision: record.revision })
             }));
         }
@@ -151,8 +151,10 @@ impl Pool {
     }
 }
 
-fn owner_of(object: &Value) -> Owner {
+/// The service that an address or port is for; others may have addresses, too.
+fn owner_of(object: &Value) -> Option<Owner> {
     let parent = &object["spec"]["parentRef"];
     let text = |field: &str| parent[field].as_str().unwrap_or_default().to_owned();
-    Owner { namespace: text("namespace"), name: text("name") }
+    let is_service = text("group").is_empty() && text("resource") == "services";
+    is_service.then(|| Owner { namespace: text("namespace"), name: text("name") })
 }

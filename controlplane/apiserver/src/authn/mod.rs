@@ -4,9 +4,14 @@
 //! know: rights. A newcomer's trap: a proof that fails makes the request `401` unless another proof
 //! holds; only a request without any proof can be anonymous.
 
+mod bearers;
 mod bootstrap;
+pub mod front_proxy;
 pub mod jwt;
 mod legacy;
+pub(crate) mod oidc;
+mod settings;
+mod static_tokens;
 pub mod token;
 
 use std::sync::Arc;
@@ -15,11 +20,14 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use kijabi_base::clock;
 
+pub use self::bearers::Bearers;
+use self::front_proxy::RequestHeaders;
+use self::oidc::file::Anonymous;
+pub use self::settings::{AuthenticationConfig, Oidc};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::tls::PeerIdentity;
-use crate::user::{AUTHENTICATED, User};
-use token::Tokens;
+use crate::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, User};
 
 /// Paths that need no identity, with all below them.
 const OPEN_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
@@ -27,21 +35,21 @@ const OPEN_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 const CLUSTER_INFO_PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
 /// Finds out who sent a request.
+#[derive(Clone, Debug)]
 pub struct Authenticator {
-    tokens: Arc<Tokens>,
-    anonymous: bool,
-}
-
-impl std::fmt::Debug for Authenticator {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authenticator").field("anonymous", &self.anonymous).finish_non_exhaustive()
-    }
+    bearers: Arc<Bearers>,
+    proxies: RequestHeaders,
+    anonymous: Anonymous,
 }
 
 impl Authenticator {
-    /// An authenticator; `anonymous` says whether requests without a proof go on at all paths.
-    pub fn new(tokens: Arc<Tokens>, anonymous: bool) -> Self {
-        Self { tokens, anonymous }
+    /// An authenticator of those who are known by a token, a certificate or a front proxy.
+    pub(crate) fn new(
+        bearers: Arc<Bearers>,
+        proxies: RequestHeaders,
+        anonymous: Anonymous,
+    ) -> Self {
+        Self { bearers, proxies, anonymous }
     }
 
     /// The user, or 401. Headers that carry identities are removed.
@@ -51,20 +59,35 @@ impl Authenticator {
         info: &RequestInfo,
         headers: &mut HeaderMap,
     ) -> Result<User, ApiError> {
+        let (mut peer, mut named) = (peer, None);
+        if let PeerIdentity::Proxy(own) = peer {
+            (peer, named) = (own, self.proxies.user(headers));
+        }
+        self.proxies.strip(headers);
         let bearer = take_bearer(headers)?;
+        if let Some(user) = named {
+            return Ok(with_authenticated(user));
+        }
         if let PeerIdentity::Verified { user, not_after } = peer
             && *not_after >= (clock::wall_ms() / 1_000) as i64
         {
             return Ok(with_authenticated(user.clone()));
         }
         if let Some(token) = bearer {
-            let user = self.tokens.authenticate(&token).await?;
+            let user = self.bearers.user_of(&token).await?;
             return user.map(with_authenticated).ok_or_else(ApiError::unauthorized);
         }
-        if *peer == PeerIdentity::None && (self.anonymous || is_open(&info.path)) {
+        if *peer == PeerIdentity::None && (self.allows_anonymous(&info.path) || is_open(&info.path))
+        {
             return Ok(User::anonymous());
         }
         Err(ApiError::unauthorized())
+    }
+
+    fn allows_anonymous(&self, path: &str) -> bool {
+        let conditions = &self.anonymous.conditions;
+        self.anonymous.enabled
+            && (conditions.is_empty() || conditions.iter().any(|one| one.path == path))
     }
 }
 
@@ -76,7 +99,8 @@ fn is_open(path: &str) -> bool {
 }
 
 fn with_authenticated(mut user: User) -> User {
-    if !user.is_in(AUTHENTICATED) {
+    let is_unknown = user.name == ANONYMOUS || user.is_in(UNAUTHENTICATED);
+    if !is_unknown && !user.is_in(AUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());
     }
     user
@@ -85,11 +109,6 @@ fn with_authenticated(mut user: User) -> User {
 /// The bearer token, if there is one, and the headers without it. Two `Authorization` headers mean
 /// two things, so they mean nothing.
 fn take_bearer(headers: &mut HeaderMap) -> Result<Option<String>, ApiError> {
-    let from_proxies: Vec<_> =
-        headers.keys().filter(|name| name.as_str().starts_with("x-remote-")).cloned().collect();
-    for name in from_proxies {
-        headers.remove(name);
-    }
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (first, second) = (values.next().cloned(), values.next());
     if second.is_some() {
@@ -118,13 +137,8 @@ mod tests {
     }
 
     #[test]
-    fn identity_headers_never_reach_a_handler() {
-        let mut all = headers(&[
-            ("Authorization", "Bearer abc"),
-            ("X-Remote-User", "admin"),
-            ("X-Remote-Extra-Scopes", "x"),
-            ("Accept", "application/json"),
-        ]);
+    fn a_token_never_reaches_a_handler() {
+        let mut all = headers(&[("Authorization", "Bearer abc"), ("Accept", "application/json")]);
         assert_eq!(take_bearer(&mut all).unwrap().as_deref(), Some("abc"));
         assert_eq!(all.keys().map(|k| k.as_str()).collect::<Vec<_>>(), ["accept"]);
     }

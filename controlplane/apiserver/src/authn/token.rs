@@ -79,6 +79,11 @@ impl Tokens {
         Self { keys, issuers, objects }
     }
 
+    /// Who issues tokens here.
+    pub(crate) fn issuers(&self) -> &[String] {
+        &self.issuers.names
+    }
+
     /// What the API server is called in tokens for it.
     pub fn audiences(&self) -> &[String] {
         &self.issuers.audiences

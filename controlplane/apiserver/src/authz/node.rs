@@ -10,6 +10,10 @@ use crate::admission::{ObjectAt, Objects};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 
+const CLAIMS: &str = "persistentvolumeclaims";
+/// On a volume that is a folder of a node: the node.
+const NODE_LABEL: &str = "kijabi/node";
+
 /// Whether the request is about an object of the node's; `None` for kinds that are not divided among
 /// nodes, where the role of all nodes decides.
 pub(super) async fn is_related(
@@ -25,27 +29,25 @@ pub(super) async fn is_related(
             owns_pod(objects, node, info).await?
         }
         ("", "pods") if is_read => selects_node(info, node),
-        ("", what @ ("secrets" | "configmaps" | "serviceaccounts" | "persistentvolumeclaims"))
-            if is_read =>
-        {
-            !info.name.is_empty() && uses(objects, node, info, what).await?
+        ("", what @ ("secrets" | "configmaps" | "serviceaccounts" | CLAIMS)) if is_read => {
+            !info.name.is_empty()
+                && (uses(objects, node, info, what).await?
+                    || what == "secrets" && needs_secret(objects, node, info).await?)
         }
         ("", "serviceaccounts/token") if info.verb == "create" => {
             uses(objects, node, info, "serviceaccounts").await?
         }
-        ("", "persistentvolumeclaims/status") => {
-            uses(objects, node, info, "persistentvolumeclaims").await?
-        }
+        ("", "persistentvolumeclaims/status") => uses(objects, node, info, CLAIMS).await?,
         ("coordination.k8s.io", "leases") => {
             info.namespace == "kube-node-lease"
                 && (info.name == node && matches!(info.verb, "get" | "update" | "patch" | "delete")
                     || info.verb == "create")
         }
         ("storage.k8s.io", "csinodes") => info.name == node || info.verb == "create",
+        ("", "persistentvolumes") => volume(objects, node, info).await?,
+        ("storage.k8s.io", "volumeattachments") => attachment(objects, node, info).await?,
         // Which of them belong to the node is not known yet.
-        ("", "persistentvolumes")
-        | ("storage.k8s.io", "volumeattachments")
-        | ("resource.k8s.io", _) => false,
+        ("resource.k8s.io", _) => false,
         _ => return Ok(None),
     };
     Ok(Some(related))
@@ -70,6 +72,65 @@ fn selects_node(info: &RequestInfo, node: &str) -> bool {
         .any(|value| value.strip_prefix('=').unwrap_or(value) == node)
 }
 
+/// Whether a volume is one of the node's own folders, or a pod of the node uses it.
+async fn volume(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Result<bool, ApiError> {
+    if info.name.is_empty() {
+        let selector = info.query.get("labelSelector").unwrap_or_default();
+        let own = format!("{NODE_LABEL}={node}");
+        return Ok(
+            matches!(info.verb, "list" | "watch") && selector.split(',').any(|one| one == own)
+        );
+    }
+    let at = ObjectAt { group: "", plural: "persistentvolumes", namespace: "", name: &info.name };
+    let Some(volume) = objects.get(at).await? else { return Ok(false) };
+    if volume["metadata"]["labels"][NODE_LABEL] == node {
+        return Ok(matches!(info.verb, "get" | "update" | "patch"));
+    }
+    let claim = &volume["spec"]["claimRef"];
+    let (Some(namespace), Some(name)) = (claim["namespace"].as_str(), claim["name"].as_str())
+    else {
+        return Ok(false);
+    };
+    Ok(info.verb == "get" && is_used(objects, node, namespace, CLAIMS, name).await?)
+}
+
+/// Whether a volume is to be attached to the node.
+async fn attachment(
+    objects: &dyn Objects,
+    node: &str,
+    info: &RequestInfo,
+) -> Result<bool, ApiError> {
+    let (group, plural) = ("storage.k8s.io", "volumeattachments");
+    let at = ObjectAt { group, plural, namespace: "", name: &info.name };
+    let found = if info.name.is_empty() { None } else { objects.get(at).await? };
+    Ok(info.verb == "get" && found.is_some_and(|one| one["spec"]["nodeName"] == node))
+}
+
+/// Whether the driver of a volume that a pod of the node uses is given this secret.
+async fn needs_secret(
+    objects: &dyn Objects,
+    node: &str,
+    info: &RequestInfo,
+) -> Result<bool, ApiError> {
+    const REFERENCES: [&str; 3] =
+        ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+    for volume in objects.list("", "persistentvolumes").await? {
+        let csi = &volume["spec"]["csi"];
+        let is_named = REFERENCES.iter().any(|reference| {
+            csi[*reference]["name"] == info.name.as_str()
+                && csi[*reference]["namespace"] == info.namespace.as_str()
+        });
+        let claim = &volume["spec"]["claimRef"];
+        if let (true, Some(namespace), Some(name)) =
+            (is_named, claim["namespace"].as_str(), claim["name"].as_str())
+            && is_used(objects, node, namespace, CLAIMS, name).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether a pod of the node in the asked namespace refers to the asked object.
 async fn uses(
     objects: &dyn Objects,
@@ -81,19 +142,36 @@ async fn uses(
     if info.namespace.is_empty() || info.name.is_empty() {
         return Ok(false);
     }
-    let pods = objects.pods_on(node, &info.namespace).await?;
-    Ok(pods.iter().any(|pod| refers_to(&pod["spec"], what, &info.name)))
+    is_used(objects, node, &info.namespace, what, &info.name).await
 }
 
-/// Whether a pod spec refers to the secret, config map, service account or claim `name`.
-fn refers_to(spec: &Value, what: &str, name: &str) -> bool {
+async fn is_used(
+    objects: &dyn Objects,
+    node: &str,
+    namespace: &str,
+    what: &str,
+    name: &str,
+) -> Result<bool, ApiError> {
+    let pods = objects.pods_on(node, namespace).await?;
+    Ok(pods.iter().any(|pod| refers_to(pod, what, name)))
+}
+
+/// Whether a pod refers to the secret, config map, service account or claim `name`.
+fn refers_to(pod: &Value, what: &str, name: &str) -> bool {
+    let spec = &pod["spec"];
     let array = |value: &Value| value.as_array().cloned().unwrap_or_default();
     if what == "serviceaccounts" {
         return spec["serviceAccountName"] == name;
     }
-    if what == "persistentvolumeclaims" {
-        let volumes = array(&spec["volumes"]);
-        return volumes.iter().any(|one| one["persistentVolumeClaim"]["claimName"] == name);
+    if what == CLAIMS {
+        // A claim that is made for one pod has the names of the pod and of its volume.
+        let own = pod["metadata"]["name"].as_str().and_then(|pod| name.strip_prefix(pod));
+        let own = own.and_then(|rest| rest.strip_prefix('-'));
+        let is = |one: &Value| {
+            one["persistentVolumeClaim"]["claimName"] == name
+                || one["ephemeral"].is_object() && one["name"].as_str() == own
+        };
+        return array(&spec["volumes"]).iter().any(is);
     }
     let is_secret = what == "secrets";
     let by_volume = array(&spec["volumes"]).iter().any(|volume| {
@@ -101,7 +179,9 @@ fn refers_to(spec: &Value, what: &str, name: &str) -> bool {
         let sources = std::iter::once(volume).chain(projected.iter());
         sources.into_iter().any(|source| {
             if is_secret {
-                source["secret"]["secretName"] == name || source["secret"]["name"] == name
+                source["secret"]["secretName"] == name
+                    || source["secret"]["name"] == name
+                    || source["csi"]["nodePublishSecretRef"]["name"] == name
             } else {
                 source["configMap"]["name"] == name
             }
@@ -173,6 +253,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::admission::fixture::Fixture;
 
     /// A store with one pod that the cache has not heard of yet.
     struct Unheard(Option<Arc<Value>>);
@@ -214,6 +295,65 @@ mod tests {
             _namespace: &'a str,
         ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
             async { Ok(Vec::new()) }.boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn volumes_are_a_nodes_own_or_those_of_its_pods() {
+        let claim = json!({"namespace": "g", "name": "p-data"});
+        let objects = Fixture::new(vec![
+            json!({"kind": "persistentvolumes", "metadata": {"name": "own",
+                "labels": {NODE_LABEL: "a"}}}),
+            json!({"kind": "persistentvolumes", "metadata": {"name": "used"}, "spec": {
+                "claimRef": claim,
+                "csi": {"nodeStageSecretRef": {"namespace": "vault", "name": "key"}}}}),
+            json!({"kind": "volumeattachments", "metadata": {"name": "here"},
+                "spec": {"nodeName": "a"}}),
+            json!({"kind": "pods", "metadata": {"namespace": "g", "name": "p"},
+                "spec": {"nodeName": "a", "volumes": [{"name": "data", "ephemeral": {}}]}}),
+        ]);
+        let selector = |node: &str| Some(format!("labelSelector=kijabi%2Fnode%3D{node}"));
+        let all = "/api/v1/persistentvolumes";
+        for (method, path, query, node, expected) in [
+            (Method::GET, format!("{all}/own"), None, "a", true),
+            (Method::PUT, format!("{all}/own"), None, "a", true),
+            (Method::DELETE, format!("{all}/own"), None, "a", false),
+            (Method::GET, format!("{all}/own"), None, "b", false),
+            (Method::GET, format!("{all}/used"), None, "a", true),
+            (Method::PUT, format!("{all}/used"), None, "a", false),
+            (Method::GET, format!("{all}/used"), None, "b", false),
+            (Method::GET, "/api/v1/namespaces/vault/secrets/key".into(), None, "a", true),
+            (Method::GET, "/api/v1/namespaces/vault/secrets/key".into(), None, "b", false),
+            (Method::GET, "/api/v1/namespaces/vault/secrets/other".into(), None, "a", false),
+            (Method::GET, "/apis/storage.k8s.io/v1/volumeattachments/here".into(), None, "a", true),
+            (
+                Method::GET,
+                "/apis/storage.k8s.io/v1/volumeattachments/here".into(),
+                None,
+                "b",
+                false,
+            ),
+            (Method::GET, all.to_owned(), selector("a"), "a", true),
+            (Method::GET, all.to_owned(), selector("a"), "b", false),
+            (Method::GET, all.to_owned(), None, "a", false),
+            (
+                Method::GET,
+                "/api/v1/namespaces/g/persistentvolumeclaims/p-data".into(),
+                None,
+                "a",
+                true,
+            ),
+            (
+                Method::GET,
+                "/api/v1/namespaces/g/persistentvolumeclaims/p-x".into(),
+                None,
+                "a",
+                false,
+            ),
+        ] {
+            let info = RequestInfo::parse(&method, &path, query.as_deref()).unwrap();
+            let related = is_related(&objects, node, &info).await.unwrap();
+            assert_eq!(related, Some(expected), "{method} {path} {query:?} {node}");
         }
     }
 

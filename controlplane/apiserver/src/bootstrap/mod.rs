@@ -1,6 +1,7 @@
 //! What the server itself puts into an empty cluster and keeps there.
 //!
-//! Owns: the system namespaces and priority classes, the bootstrap policy, and the service `kubernetes` with its endpoints.
+//! Owns: the system namespaces and priority classes, the bootstrap policy, the default storage class,
+//! and the service `kubernetes` with its endpoints.
 //! Must not know: how objects are stored. Several servers do this at the same time; each step must be
 //! fine with another having done it first.
 
@@ -9,6 +10,7 @@ mod policy;
 mod priority;
 mod servers;
 mod service;
+mod storage;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -122,10 +124,14 @@ impl Bootstrap {
         if !*has_policy {
             policy::reconcile(&self.client).await?;
             priority::ensure(&self.client).await?;
+            storage::ensure(&self.client).await?;
             // Where another service has the address already, names have none; all else works.
             if let Some(address) = self.dns_address
                 && let Err(error) = service::ensure_dns(&self.client, address).await
             {
+                if !matches!(error.code, 400..=428) {
+                    return Err(error.into());
+                }
                 tracing::warn!(%error, %address, "the service kube-dns cannot be made");
             }
             *has_policy = true;

@@ -68,6 +68,7 @@ pub struct WatchCache {
     /// Whether the store can be asked for progress (etcd before 3.4.31 answers it wrongly).
     asks_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
+    is_closed: AtomicBool,
 }
 
 /// A whole snapshot of the selected objects.
@@ -98,6 +99,7 @@ impl WatchCache {
             nudge: Notify::new(),
             asks_progress,
             view: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
         }))
     }
 
@@ -152,8 +154,10 @@ impl WatchCache {
         self.len() == 0
     }
 
-    /// Empties the cache and ends its watches: the resource is no longer served.
+    /// Empties the cache and ends its watches, those that are still opened, too: the resource is no longer
+    /// served.
     pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
         self.replace(State::listed(Vec::new(), self.revision()));
     }
 

@@ -4,7 +4,7 @@
 //! newcomer's trap: on a watch an object is judged before and after each change, because leaving
 //! the selection is a deletion to the watcher.
 
-use kijabi_meta::selector::{FieldSelector, LabelSelector};
+use kijabi_meta::selector::{FieldSelector, FieldTerm, LabelSelector};
 
 use super::Entry;
 
@@ -23,6 +23,12 @@ impl Selection {
     /// Everything in a namespace, or in all.
     pub fn all_in(namespace: &str) -> Self {
         Self { namespace: namespace.into(), ..Self::default() }
+    }
+
+    /// One object.
+    pub fn named(namespace: &str, name: &str) -> Self {
+        let term = FieldTerm { field: "metadata.name".into(), value: name.into(), negated: false };
+        Self { fields: FieldSelector { terms: vec![term] }, ..Self::all_in(namespace) }
     }
 
     /// Whether an object is asked for.

@@ -123,3 +123,17 @@ async fn a_cache_that_cannot_fill_says_so() {
     let error = cache.wait_fresh(Revision(0)).await.unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), (429, "storage is (re)initializing"));
 }
+
+#[tokio::test]
+async fn a_watch_of_what_is_no_longer_served_ends() {
+    let etcd = Etcd::start().await;
+    let shutdown = Shutdown::new();
+    let cache = started(etcd.client(), &shutdown).await;
+    let mut early = cache.watch(Start::Now, Selection::default()).unwrap();
+    cache.close();
+    let mut late = cache.watch(Start::Now, Selection::default()).unwrap();
+    for watcher in [&mut early, &mut late] {
+        assert!(matches!(next(watcher).await, Step::Ended));
+    }
+    shutdown.trigger();
+}

@@ -6,6 +6,7 @@
 //! look for, however far the others' changes take the window.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -70,6 +71,12 @@ impl WatchedEvent {
         self.event.is_some()
     }
 
+    /// The object before a change after which it is still selected.
+    pub fn modified_from(&self) -> Option<&Arc<Entry>> {
+        let event = self.event.as_ref().filter(|_| self.kind == EventKind::Modified)?;
+        event.before.as_ref()
+    }
+
     /// The event as it is sent in this form; `write` makes it unless another watcher has.
     pub fn frame(&self, form: &Form, write: impl FnOnce() -> Bytes) -> Bytes {
         match &self.event {
@@ -95,7 +102,11 @@ impl Watcher {
                 (Some(snapshot.entries.into_iter()), snapshot.revision)
             }
         };
-        let (behind, generation) = (cursor < state.revision(), state.generation());
+        let (mut behind, mut generation) = (cursor < state.revision(), state.generation());
+        if cache.is_closed.load(Ordering::Relaxed) {
+            // Nothing will come any more: it ends with the first look.
+            (behind, generation) = (true, 0);
+        }
         let place = cache.interest.lock().add(&selection, &alarm);
         drop(state);
         Ok(Self { cache, selection, initial, cursor, behind, generation, alarm, place })

@@ -7,6 +7,7 @@
 mod accept;
 mod aggregated;
 mod plain;
+mod priority;
 mod remote;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crate::catalogue::Derived;
 use crate::exchange::{self, Response};
 
 pub use accept::Form;
+pub(crate) use priority::priority;
 pub use remote::RemoteVersion;
 
 /// The documents of the kinds that are served.
@@ -77,7 +79,7 @@ impl Discovery {
         {
             return merged.documents.clone();
         }
-        let documents = Arc::new(remote::merged(&own, remote));
+        let documents = Arc::new(remote::merged(&own, remote, kinds));
         let merged = Merged { own, remote: remote.clone(), documents: documents.clone() };
         *self.merged.write() = Some(merged);
         documents

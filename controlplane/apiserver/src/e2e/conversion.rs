@@ -46,9 +46,11 @@ fn answer(review: &Value) -> Reply {
 async fn define(admin: &Client, server: &HookServer) {
     let text = json!({"type": "string"});
     let version = |name: &str, is_stored: bool, fields: Value| {
+        let paths = fields.as_object().unwrap().keys().map(|key| format!(".spec.{key}"));
+        let selectable: Vec<Value> = paths.map(|path| json!({"jsonPath": path})).collect();
         let spec = json!({"type": "object", "properties": fields});
-        json!({"name": name, "served": true, "storage": is_stored, "schema": {"openAPIV3Schema":
-            {"type": "object", "properties": {"spec": spec}}}})
+        json!({"name": name, "served": true, "storage": is_stored, "selectableFields": selectable,
+            "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}})
     };
     let webhook = json!({"clientConfig": server.config("/"), "conversionReviewVersions": ["v1"]});
     let definition = json!({"metadata": {"name": "hosts.example.com"}, "spec": {
@@ -109,6 +111,44 @@ async fn a_webhook_converts_between_versions() {
         events.contains(r#""hostPort":"a:2""#) && events.contains(r#""hostPort":"b:1""#),
         "{events}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fields_are_selected_in_the_version_that_is_asked_for() {
+    let cluster = Cluster::start(|_| {}).await;
+    let admin = cluster.admin();
+    let server = HookServer::start(cluster.server.pki(), |_, review| answer(review)).await;
+    define(&admin, &server).await;
+    let (v1, v2) = (hosts("v1"), hosts("v2"));
+    for name in ["a", "b", "c"] {
+        let spec = json!({"hostPort": format!("{name}:1")});
+        assert_eq!(admin.post(&v1, host(name, spec)).await.0, 201);
+    }
+    let (_, selected) = admin.get(&format!("{v2}?fieldSelector=spec.host%3Db")).await;
+    let names: Vec<_> = selected["items"].as_array().unwrap().iter().map(name_of).collect();
+    assert_eq!(names, ["b"]);
+    let since = selected["metadata"]["resourceVersion"].as_str().unwrap();
+    // One comes to be selected, changes, and is no longer selected.
+    for host_port in ["b:2", "b:3", "a:4"] {
+        let path = format!("{v1}/c");
+        let (_, mut changed) = admin.get(&path).await;
+        changed["spec"]["hostPort"] = host_port.into();
+        assert_eq!(admin.send("PUT", &path, Some(&changed)).await.0, 200);
+    }
+    let path = format!("{v2}?watch=1&timeoutSeconds=1&resourceVersion={since}");
+    let watch = admin.open("GET", &format!("{path}&fieldSelector=spec.host%3Db"), None).await;
+    let events = watch.into_body().collect().await.unwrap().to_bytes();
+    let lines = events.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let events: Vec<Value> = lines.map(|line| serde_json::from_slice(line).unwrap()).collect();
+    let seen: Vec<_> = events
+        .iter()
+        .map(|event| (event["type"].as_str().unwrap(), event["object"]["spec"]["port"].as_str()))
+        .collect();
+    assert_eq!(seen, [("ADDED", Some("2")), ("MODIFIED", Some("3")), ("DELETED", Some("3"))]);
+}
+
+fn name_of(object: &Value) -> &str {
+    object["metadata"]["name"].as_str().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

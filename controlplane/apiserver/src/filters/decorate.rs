@@ -47,8 +47,9 @@ pub(super) fn decorate(
 /// The answer to a HEAD request: the headers alone, with the length the body would have had.
 pub(super) fn without_body(response: Response) -> Response {
     let (mut parts, content) = response.into_parts();
+    // An answer passed on from another server has it already.
     if let Some(length) = content.size_hint().exact() {
-        parts.headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
+        parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
     }
     http::Response::from_parts(parts, body::full(""))
 }

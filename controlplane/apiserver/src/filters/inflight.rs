@@ -1,96 +1,55 @@
-//! Room for requests: at most so many reads and so many writes at a time.
+//! How many requests are answered at the moment, for the metrics.
 //!
-//! Owns: the two counts. Must not know: whose request it is, but that administrators' requests are
-//! never refused. A newcomer's trap: watches and streams are not counted; they would fill the room.
+//! Owns: the two counts. Watches and streams are not counted.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use http::StatusCode;
-use http::header::{HeaderValue, RETRY_AFTER};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::exchange::{self, ApiRequest, Response};
 use crate::metrics::Metrics;
 use crate::request::RequestInfo;
-use crate::user::MASTERS;
 
-/// The two rooms.
-#[derive(Debug)]
+/// The counts.
+#[derive(Debug, Default)]
 pub struct InFlight {
-    read_only: Room,
-    mutating: Room,
+    read_only: AtomicUsize,
+    mutating: AtomicUsize,
 }
 
+/// A request that is counted until this is dropped.
 #[derive(Debug)]
-struct Room {
+pub(super) struct Counted<'a> {
     kind: &'static str,
-    size: usize,
-    places: Arc<Semaphore>,
-}
-
-/// A place in a room, until it is dropped.
-#[derive(Debug)]
-pub(super) struct Place {
-    permit: Option<OwnedSemaphorePermit>,
-    kind: &'static str,
-    size: usize,
-    places: Arc<Semaphore>,
+    count: &'a AtomicUsize,
     metrics: Arc<Metrics>,
 }
 
 impl InFlight {
-    /// Rooms of the given sizes.
-    pub fn new(read_only: usize, mutating: usize) -> Self {
-        let room = |kind, size| Room { kind, size, places: Arc::new(Semaphore::new(size)) };
-        Self { read_only: room("readOnly", read_only), mutating: room("mutating", mutating) }
+    /// Counts a request.
+    pub(super) fn enter(&self, info: &RequestInfo, metrics: &Arc<Metrics>) -> Counted<'_> {
+        let (kind, count) = self.of(info);
+        metrics.set_in_flight(kind, count.fetch_add(1, Ordering::Relaxed) + 1);
+        Counted { kind, count, metrics: metrics.clone() }
     }
 
-    /// Whether the request is let in even when there is no place.
-    pub(super) fn is_exempt(request: &ApiRequest) -> bool {
-        request.user.is_in(MASTERS)
-    }
-
-    /// A place, `None` if there is no more.
-    pub(super) fn enter(&self, info: &RequestInfo, metrics: &Arc<Metrics>) -> Option<Place> {
-        let room = if info.is_read_only() { &self.read_only } else { &self.mutating };
-        let permit = room.places.clone().try_acquire_owned().ok()?;
-        let place = Place {
-            permit: Some(permit),
-            kind: room.kind,
-            size: room.size,
-            places: room.places.clone(),
-            metrics: metrics.clone(),
-        };
-        place.show();
-        Some(place)
-    }
-
-    /// Counts a request that got no place.
+    /// Counts a request that was refused for lack of room.
     pub(super) fn count_dropped(&self, info: &RequestInfo, metrics: &Metrics) {
-        let room = if info.is_read_only() { &self.read_only } else { &self.mutating };
-        metrics.dropped(room.kind);
+        metrics.dropped(self.of(info).0);
+    }
+
+    fn of(&self, info: &RequestInfo) -> (&'static str, &AtomicUsize) {
+        if info.is_read_only() {
+            ("readOnly", &self.read_only)
+        } else {
+            ("mutating", &self.mutating)
+        }
     }
 }
 
-impl Place {
-    fn show(&self) {
-        self.metrics.set_in_flight(self.kind, self.size - self.places.available_permits());
-    }
-}
-
-impl Drop for Place {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.permit.take();
-        self.show();
+        let left = self.count.fetch_sub(1, Ordering::Relaxed) - 1;
+        self.metrics.set_in_flight(self.kind, left);
     }
-}
-
-/// 429, in the form upstream gives it.
-pub(super) fn too_many() -> Response {
-    let text = "Too many requests, please try again later.\n";
-    let mut response = exchange::text(StatusCode::TOO_MANY_REQUESTS, text);
-    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-    response
 }
 
 #[cfg(test)]
@@ -100,19 +59,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_writes_have_rooms_of_their_own() {
+    fn reads_and_writes_are_counted_apart() {
         let metrics = Arc::new(Metrics::new("v1").unwrap());
-        let rooms = InFlight::new(1, 1);
+        let counts = InFlight::default();
         let info = |method| RequestInfo::parse(&method, "/api/v1/pods", None).unwrap();
-        let read = rooms.enter(&info(Method::GET), &metrics);
-        assert!(read.is_some());
-        assert!(rooms.enter(&info(Method::GET), &metrics).is_none());
-        assert!(rooms.enter(&info(Method::POST), &metrics).is_some());
+        let read = counts.enter(&info(Method::GET), &metrics);
+        let _write = counts.enter(&info(Method::POST), &metrics);
         let shown = || String::from_utf8(metrics.render()).unwrap();
         let busy = "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1";
         assert!(shown().contains(busy), "{}", shown());
         drop(read);
         assert!(!shown().contains(busy), "{}", shown());
-        assert!(rooms.enter(&info(Method::GET), &metrics).is_some());
     }
 }

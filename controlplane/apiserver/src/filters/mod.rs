@@ -1,7 +1,7 @@
 //! The filter chain: everything that happens to a request before a handler sees it, in order.
 //!
 //! Owns: that order, which is kube-apiserver's: panic guard, request info, authentication,
-//! impersonation, room in flight, authorization, time limit. Must not know: what handlers do. A
+//! impersonation, priority and fairness, authorization, time limit. Must not know: what handlers do. A
 //! newcomer's trap: answers made here (400, 401, 403, 429) pass through the same decoration as
 //! handlers' answers, so every answer has an audit id.
 
@@ -15,15 +15,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use http::header::{self, HeaderMap};
+use http::header;
 use http::{Method, StatusCode};
 use kijabi_base::clock;
 use kijabi_base::tasks::Shutdown;
 
+use crate::audit::{Asked, Audit, Record};
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::body::RequestBody;
-use crate::exchange::{self, ApiRequest, Response, Warnings};
+use crate::exchange::{self, ApiRequest, Audited, Response, Warnings};
+use crate::flowcontrol::FlowControl;
 use crate::impersonation;
 use crate::metrics::Metrics;
 use crate::negotiate;
@@ -31,6 +33,7 @@ use crate::request::RequestInfo;
 use crate::router::Router;
 use crate::status::ApiError;
 use crate::tls::PeerIdentity;
+use crate::user::User;
 
 pub use inflight::InFlight;
 
@@ -44,7 +47,11 @@ pub struct Filters {
     pub authenticator: Authenticator,
     /// Decides whether he may.
     pub authorizer: Authorizer,
-    /// Keeps the number of requests in bounds.
+    /// Logs who asks for what, if that is wanted.
+    pub audit: Option<Arc<Audit>>,
+    /// Lets requests wait when the server is busy.
+    pub flow: FlowControl,
+    /// Counts those that are answered now.
     pub in_flight: InFlight,
     /// Counts.
     pub metrics: Arc<Metrics>,
@@ -68,27 +75,42 @@ impl Filters {
         let accept = parts.headers.get(header::ACCEPT).cloned();
         let takes_gzip = compress::accepts_gzip(&parts.headers);
         let warnings = Warnings::default();
+        // HTTP/2 has the host elsewhere.
+        if let Some(authority) = parts.uri.authority()
+            && let Ok(host) = header::HeaderValue::from_str(authority.as_str())
+        {
+            parts.headers.entry(header::HOST).or_insert(host);
+        }
+        let asked = self.audit.as_ref().map(|_| {
+            let id = audit_id.to_str().unwrap_or_default();
+            Asked::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
+        });
+        let mut trail = Trail { asked, record: None };
         let parsed = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let (response, info) = match parsed {
             Ok(info) => {
                 let request = ApiRequest {
                     info: info.clone(),
-                    user: crate::user::User::anonymous(),
+                    user: User::anonymous(),
                     method: parts.method,
                     headers: parts.headers,
                     body,
                     warnings: warnings.clone(),
                     upgrade: parts.extensions.remove(),
                 };
-                let guarded = AssertUnwindSafe(self.admit(peer, request)).catch_unwind().await;
-                (guarded.unwrap_or_else(|panic| panicked(&*panic, &info)), info)
+                let admitted = self.admit(peer, request, &mut trail);
+                let guarded = AssertUnwindSafe(admitted).catch_unwind().await;
+                (guarded.unwrap_or_else(|panic| panicked(&*panic, &info, &mut trail)), info)
             }
             Err(error) => {
                 let refused = ApiError::bad_request(error.to_string());
                 (exchange::error(&refused), RequestInfo::default())
             }
         };
-        // Differs from Kubernetes: there is no audit log, so these are found in the server's own.
+        let response = match trail.record {
+            Some(record) => record.answered(&warnings, info.is_long_running(), response).await,
+            None => response,
+        };
         let annotations = warnings.take_annotations();
         if !annotations.is_empty() {
             tracing::debug!(?audit_id, path = %info.path, ?annotations, "audit annotations");
@@ -110,8 +132,8 @@ impl Filters {
         response
     }
 
-    async fn admit(&self, peer: &PeerIdentity, request: ApiRequest) -> Response {
-        match self.check(peer, request).await {
+    async fn admit(&self, peer: &PeerIdentity, request: ApiRequest, trail: &mut Trail) -> Response {
+        match self.check(peer, request, trail).await {
             Ok(response) => response,
             Err(error) => exchange::error(&error),
         }
@@ -121,18 +143,40 @@ impl Filters {
         &self,
         peer: &PeerIdentity,
         mut request: ApiRequest,
+        trail: &mut Trail,
     ) -> Result<Response, ApiError> {
-        request.user = self.who(peer, &request.info, &mut request.headers).await?;
-        let long_running = request.info.is_long_running();
-        let place =
-            if long_running { None } else { self.in_flight.enter(&request.info, &self.metrics) };
-        if place.is_none() && !long_running && !InFlight::is_exempt(&request) {
-            self.in_flight.count_dropped(&request.info, &self.metrics);
-            return Ok(inflight::too_many());
-        }
-        self.authorizer.authorize(&request.user, &request.info).await?;
+        request.user = self.who(peer, &mut request, trail).await?;
         let info = request.info.clone();
-        if long_running {
+        if info.is_long_running() && info.verb != "watch" {
+            return self.answer(request).await;
+        }
+        let admitted = match self.flow.enter(&info, &request.user).await {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                self.in_flight.count_dropped(&info, &self.metrics);
+                return Ok(refusal);
+            }
+        };
+        let _counted = self.in_flight.enter(&info, &self.metrics);
+        // A watch gives its seats back when its answer begins.
+        let answer = self.answer(request).await;
+        let mut answer = answer.unwrap_or_else(|error| exchange::error(&error));
+        admitted.mark(&mut answer);
+        Ok(answer)
+    }
+
+    /// Answers a request that has its turn, if its user may make it.
+    async fn answer(&self, request: ApiRequest) -> Result<Response, ApiError> {
+        let allowed = self.authorizer.authorize(&request.user, &request.info).await;
+        if request.warnings.is_audited() {
+            let decision = if allowed.is_ok() { "allow" } else { "forbid" };
+            let reason = self.authorizer.reason(&request.user, &request.info);
+            request.warnings.annotate("authorization.k8s.io/decision", decision);
+            request.warnings.annotate("authorization.k8s.io/reason", reason.unwrap_or_default());
+        }
+        allowed?;
+        let info = request.info.clone();
+        if info.is_long_running() {
             return Ok(self.router.route(request).await);
         }
         match tokio::time::timeout(REQUEST_TIMEOUT, self.router.route(request)).await {
@@ -147,21 +191,47 @@ impl Filters {
     async fn who(
         &self,
         peer: &PeerIdentity,
-        info: &RequestInfo,
-        headers: &mut HeaderMap,
-    ) -> Result<crate::user::User, ApiError> {
-        let user = self.authenticator.authenticate(peer, info, headers).await?;
-        impersonation::impersonate(&self.authorizer, user, headers).await
+        request: &mut ApiRequest,
+        trail: &mut Trail,
+    ) -> Result<User, ApiError> {
+        let (info, headers) = (&request.info, &mut request.headers);
+        let user = self.authenticator.authenticate(peer, info, headers).await;
+        if let Some((audit, asked)) = self.audit.as_ref().zip(trail.asked.as_ref()) {
+            let unknown = User::default();
+            trail.record = audit.begin(asked, info, user.as_ref().unwrap_or(&unknown));
+        }
+        let user = user?;
+        let is_whole = trail.record.as_ref().map(Record::wants_request);
+        request.warnings.audit(match is_whole {
+            None => Audited::Not,
+            Some(false) => Audited::Metadata,
+            Some(true) => Audited::Object,
+        });
+        let own = trail.record.as_ref().map(|_| user.clone());
+        let user = impersonation::impersonate(&self.authorizer, user, headers).await?;
+        if let Some(record) = trail.record.as_mut().filter(|_| own.as_ref() != Some(&user)) {
+            record.impersonated(&user);
+        }
+        Ok(user)
     }
 }
 
-fn panicked(panic: &(dyn Any + Send), info: &RequestInfo) -> Response {
+/// What the audit log has of a request while it is answered.
+struct Trail {
+    asked: Option<Asked>,
+    record: Option<Record>,
+}
+
+fn panicked(panic: &(dyn Any + Send), info: &RequestInfo, trail: &mut Trail) -> Response {
     let what = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_default();
     tracing::error!(verb = info.verb, path = %info.path, panic = %what, "a handler panicked");
+    if let Some(record) = trail.record.take() {
+        record.panicked(&what);
+    }
     exchange::text(
         StatusCode::INTERNAL_SERVER_ERROR,
         "This request caused apiserver to panic. Look in the logs for details.\n",

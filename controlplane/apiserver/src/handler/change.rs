@@ -7,7 +7,7 @@
 
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
-use kijabi_meta::kinds::{certificatesigningrequest, namespace};
+use kijabi_meta::kinds::{certificatesigningrequest, namespace, pod};
 use kijabi_meta::managed::keep_times_if_same;
 use kijabi_meta::objectmeta;
 use serde_json::Value;
@@ -25,6 +25,8 @@ use crate::storage::{Cas, Record, Revision, encode};
 pub(super) struct Stored {
     pub(super) object: Value,
     pub(super) revision: Revision,
+    /// Whether it is to be written anew even if nothing changes.
+    pub(super) is_stale: bool,
 }
 
 impl Stored {
@@ -36,7 +38,7 @@ impl Stored {
     ) -> Result<Option<Self>, ApiError> {
         let Some(record) = record else { return Ok(None) };
         let object = registry.shown(kind, record.object()?).await?;
-        Ok(Some(Self { object, revision: record.revision }))
+        Ok(Some(Self { object, revision: record.revision, is_stale: record.is_stale }))
     }
 }
 
@@ -49,6 +51,8 @@ pub(super) enum Rules {
     Status,
     /// Those of a certificate signing request's `/approval`.
     Approval,
+    /// Those of a pod's `/ephemeralcontainers`.
+    Ephemeral,
     /// Those of a namespace's `/finalize`: the finalizers of its spec and nothing else.
     Finalize,
     /// None: the server itself knows what it does (binding, deletion).
@@ -95,7 +99,7 @@ impl Handlers {
         let mut present = None;
         if let Some(entry) = cached {
             let object = registry.shown(&call.kind, entry.object()).await?;
-            present = Some(Stored { object, revision: entry.revision });
+            present = Some(Stored { object, revision: entry.revision, is_stale: false });
         }
         let mut from_store = false;
         for _ in 0..UPDATE_TRIES_MAX {
@@ -109,7 +113,8 @@ impl Handlers {
             if doubtful {
                 let fresh = read(registry, &call.kind, &call.namespace, &call.name).await?;
                 from_store = true;
-                if fresh.as_ref().map(|one| one.revision) != Some(stored.revision) {
+                let is_same = |one: &Stored| one.revision == stored.revision && !one.is_stale;
+                if !fresh.as_ref().is_some_and(is_same) {
                     present = fresh;
                     continue;
                 }
@@ -181,7 +186,7 @@ impl Handlers {
             self.check_update(change, stored, &mut new).await?;
         }
         keep_times_if_same(&mut new, old);
-        if new == *old {
+        if new == *old && !stored.is_stale {
             return Ok((Plan::Keep(new), Reservation::none()));
         }
         let call = change.call;
@@ -234,6 +239,7 @@ impl Handlers {
             Rules::Object => strategy.prepare_update(new, old),
             Rules::Status => strategy.prepare_status_update(new, old),
             Rules::Approval => certificatesigningrequest::prepare_approval(new, old),
+            Rules::Ephemeral => pod::prepare_ephemeral(new, old),
             Rules::Finalize => namespace::prepare_finalize(new, old),
             Rules::Own => {}
         }
@@ -250,6 +256,7 @@ impl Handlers {
             Rules::Status => strategy.validate_status_update(new, old),
             Rules::Object => strategy.validate_update(new, old),
             Rules::Approval => certificatesigningrequest::validate_approval(new, old),
+            Rules::Ephemeral => pod::validate_ephemeral(new, old),
             Rules::Finalize => namespace::validate_finalize(new),
             Rules::Own => Vec::new(),
         });

@@ -5,7 +5,6 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::list::Page;
 use super::options::ListOptions;
 use super::{Call, Handlers, delete, meta};
 use crate::body::RequestBody;
@@ -22,9 +21,8 @@ impl Handlers {
     ) -> Result<Response, ApiError> {
         let list = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, false)?;
         let options = delete::delete_options(call, body).await?;
-        let Page { entries, meta: list_meta } = self.page(&call.kind, &list).await?;
-        let objects = entries.iter().map(|entry| entry.object()).collect();
-        let objects = self.registry().shown_all(&call.kind, objects).await?;
+        let page = self.page(&call.kind, &list).await?;
+        let objects = self.shown_page(&call.kind, &list, &page).await?;
         let names: Vec<String> = objects.iter().map(|one| meta(one, "name").to_owned()).collect();
         let options = &options;
         futures::stream::iter(names)
@@ -37,6 +35,6 @@ impl Handlers {
             .buffer_unordered(DELETE_COLLECTION_WORKERS)
             .try_collect::<Vec<()>>()
             .await?;
-        call.output.list(&call.kind, &list_meta, ListWriter::Objects(objects))
+        call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects))
     }
 }

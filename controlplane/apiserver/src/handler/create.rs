@@ -64,6 +64,7 @@ impl Handlers {
         }
         fill_metadata(&mut object);
         call.kind.rules().prepare_create(&mut object);
+        call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
         call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         for tries_left in (0..GENERATE_NAME_TRIES).rev() {

@@ -43,6 +43,7 @@ pub(super) async fn read(
     };
     let bytes = body::read(body).await?;
     let mut decoded = codec::decode(&bytes, media, expected).map_err(bad)?;
+    call.warnings.requested(&decoded.object);
     prune(&call.kind, &mut decoded);
     strict(decoded, expected, validation, &call.warnings)
 }

@@ -105,7 +105,7 @@ impl Handlers {
         dry_run: bool,
     ) -> Result<Result<Stored, Option<Stored>>, ApiError> {
         if dry_run {
-            return Ok(Ok(Stored { object, revision: expected }));
+            return Ok(Ok(Stored { object, revision: expected, is_stale: false }));
         }
         let key = Registry::key(&call.kind, &call.namespace, name)?;
         let stored = self.registry().stored(&call.kind, &object).await;
@@ -114,7 +114,7 @@ impl Handlers {
         match self.registry().client().replace(&key, expected, bytes, lease).await? {
             Cas::Done(revision) => {
                 objectmeta::set(&mut object, "resourceVersion", revision.to_string().into());
-                Ok(Ok(Stored { object, revision }))
+                Ok(Ok(Stored { object, revision, is_stale: false }))
             }
             Cas::Changed(now) => Ok(Err(Stored::of(self.registry(), &call.kind, now).await?)),
         }
@@ -128,7 +128,7 @@ impl Handlers {
         stored: Stored,
         dry_run: bool,
     ) -> Result<Result<Value, Option<Stored>>, ApiError> {
-        let Stored { mut object, revision } = stored;
+        let Stored { mut object, revision, .. } = stored;
         if dry_run {
             return Ok(Ok(object));
         }

@@ -55,11 +55,12 @@ impl Handlers {
     ) -> Result<(), ApiError> {
         for _ in 0..UPDATE_TRIES_MAX {
             let pod = self.live(call).await?;
+            // What is not the pod that is meant will not become it.
+            check_preconditions(&call.kind, &pod, delete)?;
             let budget = if is_free(&pod) { None } else { self.budget_of(&pod).await? };
             let name = budget.as_ref().map(|budget| meta(budget, "name").to_owned());
             let is_spared = budget.as_ref().is_some_and(|budget| spares_unready(budget, &pod));
             if let Some(name) = name.as_deref().filter(|_| !is_spared) {
-                check_preconditions(&call.kind, &pod, delete)?;
                 self.take_disruption(call, name, options).await?;
             }
             // A pod that was let go for its state must still be in it.

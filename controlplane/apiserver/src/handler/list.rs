@@ -10,9 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_meta::kind::Kind;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::options::{ListOptions, Match};
-use super::{Call, Handlers};
+use super::{Call, Handlers, converted_fields};
 use crate::cache::{Entry, Selection, WatchCache};
 use crate::exchange::Response;
 use crate::negotiate::{ListMeta, ListWriter};
@@ -47,10 +48,25 @@ impl Handlers {
         let items = if call.kind.is_storage_form() {
             ListWriter::Cached(page.entries)
         } else {
-            let stored = page.entries.iter().map(|entry| entry.object()).collect();
-            ListWriter::Objects(self.registry().shown_all(&call.kind, stored).await?)
+            ListWriter::Objects(self.shown_page(&call.kind, &options, &page).await?)
         };
         call.output.list(&call.kind, &page.meta, items)
+    }
+
+    /// The objects of a page as objects of `kind`.
+    pub(super) async fn shown_page(
+        &self,
+        kind: &Kind,
+        options: &ListOptions,
+        page: &Page,
+    ) -> Result<Vec<Value>, ApiError> {
+        let stored = page.entries.iter().map(|entry| entry.object()).collect();
+        let mut objects = self.registry().shown_all(kind, stored).await?;
+        let fields = &options.converted_fields;
+        if !fields.is_empty() {
+            objects.retain(|object| converted_fields::select(kind, fields, object));
+        }
+        Ok(objects)
     }
 
     /// The asked page, in the stored form.
@@ -89,7 +105,7 @@ fn first_page(cache: &WatchCache, options: &ListOptions) -> Result<Page, ApiErro
     // A list at any version comes whole: there is nothing to gain from pages of memory.
     let limit = if options.resource_version == Some(Revision(0)) { 0 } else { options.limit };
     if limit > 0 && entries.len() > limit {
-        if options.selection.is_unfiltered() {
+        if options.is_unfiltered() {
             meta.remaining = i64::try_from(entries.len() - limit).ok();
         }
         entries.truncate(limit);
@@ -201,7 +217,7 @@ impl StoreList<'_> {
 
     /// A full page with more behind it.
     fn cut(&self, entries: Vec<Arc<Entry>>, revision: Revision, behind: i64) -> Page {
-        let unfiltered = self.options.selection.is_unfiltered();
+        let unfiltered = self.options.is_unfiltered();
         let next = entries
             .last()
             .map_or_else(String::new, |last| token_after(self.options, last, revision));

@@ -9,6 +9,7 @@ mod binding;
 mod budget;
 mod change;
 mod collection;
+mod converted_fields;
 mod create;
 mod decode;
 mod delete;
@@ -23,6 +24,7 @@ mod review;
 mod scale;
 mod token;
 mod update;
+mod usage;
 mod watch;
 mod watch_frame;
 mod watch_stream;
@@ -39,7 +41,7 @@ use kijabi_meta::kind::{Kind, KindRef};
 use serde_json::Value;
 
 use crate::admission::{Attributes, Chain, Operation};
-use crate::authn::token::Tokens;
+use crate::authn::Bearers;
 use crate::authz::Authorizer;
 use crate::body::RequestBody;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
@@ -47,6 +49,7 @@ use crate::negotiate::Output;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::{ApiError, GroupResource};
+use crate::usage::Usage;
 use crate::user::User;
 
 pub(crate) use review::{question as access_question, user_info};
@@ -59,8 +62,9 @@ pub struct Handlers(Arc<Inner>);
 struct Inner {
     registry: Arc<Registry>,
     admission: Chain,
-    tokens: Option<Arc<Tokens>>,
+    bearers: Option<Arc<Bearers>>,
     authorizer: Option<Authorizer>,
+    usage: Option<Usage>,
 }
 
 /// One request on its way: what it is about and how it wants its answer.
@@ -81,22 +85,25 @@ struct Call {
 impl Handlers {
     /// Handlers on a registry, with an admission chain.
     pub fn new(registry: Arc<Registry>, admission: Chain) -> Self {
-        Self(Arc::new(Inner { registry, admission, tokens: None, authorizer: None }))
+        Self(Arc::new(Inner { registry, admission, bearers: None, authorizer: None, usage: None }))
     }
 
-    /// The same, with service-account tokens to be had and questions about rights answered.
+    /// The same, with service-account tokens to be had, questions about rights answered, and figures of
+    /// what nodes and pods use.
     pub fn with_identities(
         registry: Arc<Registry>,
         admission: Chain,
-        tokens: Arc<Tokens>,
+        bearers: Arc<Bearers>,
         authorizer: Authorizer,
+        usage: Usage,
     ) -> Self {
-        let (tokens, authorizer) = (Some(tokens), Some(authorizer));
-        Self(Arc::new(Inner { registry, admission, tokens, authorizer }))
+        let (bearers, authorizer) = (Some(bearers), Some(authorizer));
+        let usage = Some(usage);
+        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage }))
     }
 
-    fn tokens(&self) -> Option<&Tokens> {
-        self.0.tokens.as_deref()
+    fn bearers(&self) -> Option<&Bearers> {
+        self.0.bearers.as_deref()
     }
 
     fn authorizer(&self) -> Option<&Authorizer> {
@@ -115,17 +122,23 @@ impl Handlers {
         let (call, body) = Call::new(self.registry(), request)?;
         call.check_verb()?;
         match (call.info.subresource.as_str(), call.info.verb) {
+            ("", "get") if usage::is_measured(&call) => self.get_usage(&call).await,
+            ("", "list") if usage::is_measured(&call) => self.list_usage(&call).await,
             ("", "get") => self.get(&call).await,
             ("", "list") => self.list(&call).await,
             ("", "watch") => self.watch(&call).await,
             ("", "create") if call.kind.kind == "Binding" => self.create_binding(&call, body).await,
             ("", "create") if review::is_review(&call) => self.create_review(&call, body).await,
             ("", "create") => self.create(&call, body).await,
-            ("" | "status" | "approval" | "finalize", "update") => self.put(&call, body).await,
-            ("" | "status" | "approval", "patch") => self.patch(&call, body).await,
+            ("" | "status" | "approval" | "ephemeralcontainers" | "finalize", "update") => {
+                self.put(&call, body).await
+            }
+            ("" | "status" | "approval" | "ephemeralcontainers", "patch") => {
+                self.patch(&call, body).await
+            }
             ("", "delete") => self.delete(&call, body).await,
             ("", "deletecollection") => self.delete_collection(&call, body).await,
-            ("status" | "approval", "get") => self.get(&call).await,
+            ("status" | "approval" | "ephemeralcontainers", "get") => self.get(&call).await,
             ("scale", "get") => self.get_scale(&call).await,
             ("scale", "update") => self.put_scale(&call, body).await,
             ("scale", "patch") => self.patch_scale(&call, body).await,

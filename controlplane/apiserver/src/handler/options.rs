@@ -9,6 +9,7 @@ use kijabi_meta::objectmeta;
 use kijabi_meta::selector::{FieldSelector, LabelSelector};
 use serde_json::{Value, json};
 
+use super::converted_fields;
 use crate::cache::{SELECTABLE, Selection};
 use crate::request::Query;
 use crate::status::ApiError;
@@ -217,6 +218,8 @@ pub(super) enum Match {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListOptions {
     pub(super) selection: Selection,
+    /// What is asked of fields of objects that a webhook converts, in the version of the request.
+    pub(super) converted_fields: FieldSelector,
     pub(super) resource_version: Option<Revision>,
     pub(super) version_match: Option<Match>,
     /// 0 is no limit.
@@ -228,6 +231,11 @@ pub(super) struct ListOptions {
 }
 
 impl ListOptions {
+    /// Whether all objects of the namespace are asked for.
+    pub(super) fn is_unfiltered(&self) -> bool {
+        self.selection.is_unfiltered() && self.converted_fields.is_empty()
+    }
+
     /// Reads and checks them.
     pub(super) fn parse(
         kind: &Kind,
@@ -240,11 +248,10 @@ impl ListOptions {
         let timeout = integer(query, "timeoutSeconds")?.filter(|seconds| *seconds > 0);
         let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or_default());
         let fields = FieldSelector::parse(query.get("fieldSelector").unwrap_or_default());
-        let selection = Selection {
-            namespace: namespace.to_owned(),
-            labels: labels.map_err(bad)?,
-            fields: supported(kind, fields.map_err(bad)?)?,
-        };
+        let mut fields = supported(kind, fields.map_err(bad)?)?;
+        let converted_fields = converted_fields::take(kind, &mut fields);
+        let selection =
+            Selection { namespace: namespace.to_owned(), labels: labels.map_err(bad)?, fields };
         let send = query.get("sendInitialEvents").map(|_| query.flag("sendInitialEvents"));
         let version_match = check_match(query, watch, send)?;
         let version = query.get("resourceVersion").unwrap_or_default();
@@ -252,6 +259,7 @@ impl ListOptions {
             if version.is_empty() { None } else { Some(resource_version(version)?) };
         Ok(Self {
             selection,
+            converted_fields,
             resource_version,
             version_match,
             limit: usize::try_from(limit).unwrap_or(usize::MAX),

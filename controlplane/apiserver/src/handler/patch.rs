@@ -109,6 +109,11 @@ impl Handlers {
         let is_apply = kind == PatchType::Apply;
         let options = WriteOptions::parse(&call.info.query, "PatchOptions", is_apply)?;
         let body = body::read(body).await?;
+        if call.warnings.is_audited()
+            && let Ok(patch) = serde_json::from_slice(&body)
+        {
+            call.warnings.requested(&patch);
+        }
         let kind = match kind {
             PatchType::Apply => return self.apply(call, &options, &body).await,
             PatchType::Other(kind) => kind,

@@ -69,17 +69,17 @@ impl Handlers {
     }
 
     async fn whose_token(&self, spec: &Value) -> Result<Value, ApiError> {
-        let tokens = self.tokens().ok_or_else(ApiError::unknown_resource)?;
+        let bearers = self.bearers().ok_or_else(ApiError::unknown_resource)?;
         let texts = |value: &Value| -> Vec<String> {
             let all = value.as_array().into_iter().flatten();
             all.filter_map(|one| one.as_str().map(str::to_owned)).collect()
         };
         let mut audiences = texts(&spec["audiences"]);
         if audiences.is_empty() {
-            audiences.extend_from_slice(tokens.audiences());
+            audiences.extend_from_slice(bearers.own().audiences());
         }
         let token = spec["token"].as_str().unwrap_or_default();
-        let Some((mut user, fitting)) = tokens.authenticate_for(token, &audiences).await? else {
+        let Some((mut user, fitting)) = bearers.user_for(token, &audiences).await? else {
             return Ok(json!({"user": {}, "error": "invalid bearer token"}));
         };
         user.groups.push(AUTHENTICATED.into());

@@ -33,7 +33,7 @@ impl Handlers {
         call: &Call,
         body: RequestBody,
     ) -> Result<Response, ApiError> {
-        let tokens = self.tokens().ok_or_else(ApiError::unknown_resource)?;
+        let tokens = self.bearers().ok_or_else(ApiError::unknown_resource)?.own();
         let options = WriteOptions::parse(&call.info.query, "CreateOptions", false)?;
         let mut request = decode::read(call, body, REQUEST, options.field_validation).await?;
         decode::match_namespace(call, &mut request)?;

@@ -43,6 +43,7 @@ pub(super) fn rules_of(subresource: &str) -> Rules {
     match subresource {
         "status" => Rules::Status,
         "approval" => Rules::Approval,
+        "ephemeralcontainers" => Rules::Ephemeral,
         "finalize" => Rules::Finalize,
         _ => Rules::Object,
     }

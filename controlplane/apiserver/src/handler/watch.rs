@@ -56,6 +56,7 @@ impl Handlers {
         let marks_initial_end = options.send_initial_events == Some(true) && options.bookmarks;
         let writer = EventWriter::new(call.kind.clone(), call.output.clone());
         let stream = WatchStream::new(self.0.registry.clone(), watcher, writer, deadline)
+            .with_converted_fields(options.converted_fields)
             .with_bookmarks(options.bookmarks)
             .with_initial_end(marks_initial_end);
         let mut response = http::Response::new(body::stream(stream.into_bytes()));

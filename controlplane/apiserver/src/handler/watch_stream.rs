@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use kijabi_base::clock::{self, Instant};
+use kijabi_meta::selector::FieldSelector;
 use tokio::time::{Sleep, sleep_until};
 
 use super::watch_frame::EventWriter;
@@ -33,6 +34,7 @@ pub(super) struct WatchStream {
     /// What the last bookmark said; it is not said twice.
     bookmarked: Option<Revision>,
     marks_initial_end: bool,
+    converted_fields: FieldSelector,
     ended: bool,
 }
 
@@ -53,6 +55,7 @@ impl WatchStream {
             bookmark: None,
             bookmarked: None,
             marks_initial_end: false,
+            converted_fields: FieldSelector::default(),
             ended: false,
         }
     }
@@ -64,6 +67,11 @@ impl WatchStream {
 
     pub(super) fn with_initial_end(mut self, wanted: bool) -> Self {
         self.marks_initial_end = wanted;
+        self
+    }
+
+    pub(super) fn with_converted_fields(mut self, fields: FieldSelector) -> Self {
+        self.converted_fields = fields;
         self
     }
 
@@ -89,7 +97,8 @@ impl WatchStream {
                 biased;
                 step = self.watcher.next() => {
                     self.ended = self.end.deadline() <= clock::now();
-                    let step = converted(&self.registry, &self.writer, step).await;
+                    let fields = &self.converted_fields;
+                    let step = converted(&self.registry, &self.writer, fields, step).await;
                     self.step(step)
                 }
                 () = due(&mut self.bookmark) => self.periodic_bookmark(),
@@ -111,6 +120,7 @@ impl WatchStream {
 
     fn step(&mut self, step: Step) -> Option<Bytes> {
         match step {
+            Step::Events(events) if events.is_empty() => None,
             Step::Events(events) => Some(self.writer.events(&events)),
             Step::InitialEnd if self.marks_initial_end => self.bookmark(true),
             Step::InitialEnd => None,
@@ -142,13 +152,20 @@ impl WatchStream {
 }
 
 /// Events with their objects in the version of the watch, as far as a webhook is needed for it.
-async fn converted(registry: &Registry, writer: &EventWriter, step: Step) -> Step {
+async fn converted(
+    registry: &Registry,
+    writer: &EventWriter,
+    fields: &FieldSelector,
+    step: Step,
+) -> Step {
     let Step::Events(mut events) = step else { return step };
-    let entries = events.iter_mut().map(|event| &mut event.entry);
-    match registry.convert_entries(writer.kind(), entries.collect()).await {
-        Ok(()) => Step::Events(events),
-        Err(error) => Step::Failed(error),
-    }
+    let outcome = if fields.is_empty() {
+        let entries = events.iter_mut().map(|event| &mut event.entry).collect();
+        registry.convert_entries(writer.kind(), entries).await.map(|()| events)
+    } else {
+        registry.select_events(writer.kind(), fields, events).await
+    };
+    outcome.map_or_else(Step::Failed, Step::Events)
 }
 
 /// Resolves when the time has come; never if there is none.

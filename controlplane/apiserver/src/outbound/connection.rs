@@ -16,10 +16,11 @@ use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::trust;
+use super::trust::{self, Trust};
 use crate::body::RequestBody;
 use crate::limits::OUTBOUND_IDLE_MAX;
 
@@ -39,18 +40,21 @@ impl Sender {
     /// Sends a request with an absolute URI and waits until the answer begins.
     pub(super) async fn send(
         &mut self,
-        mut request: Request<RequestBody>,
-    ) -> hyper::Result<Response<Incoming>> {
-        match self {
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, Unsent> {
+        let sent = match self {
             Self::One(sender) => {
-                let target = request.uri().path_and_query().cloned();
-                *request.uri_mut() =
-                    Uri::from(target.unwrap_or_else(|| PathAndQuery::from_static("/")));
-                sender.ready().await?;
-                sender.send_request(request).await
+                if let Err(error) = sender.ready().await {
+                    return Err(Unsent { error, request: Some(Box::new(request)) });
+                }
+                sender.try_send_request(with_path_only(request)).await
             }
-            Self::Many(sender) => sender.send_request(request).await,
-        }
+            Self::Many(sender) => sender.try_send_request(request).await,
+        };
+        sent.map_err(|mut failed| {
+            let request = failed.take_message().map(Box::new);
+            Unsent { error: failed.into_error(), request }
+        })
     }
 
     fn is_closed(&self) -> bool {
@@ -59,6 +63,21 @@ impl Sender {
             Self::Many(sender) => sender.is_closed(),
         }
     }
+}
+
+/// An exchange that failed.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    pub(super) error: hyper::Error,
+    /// The request, if nothing of it has been sent.
+    pub(super) request: Option<Box<Request<RequestBody>>>,
+}
+
+/// The request as HTTP/1.1 wants it.
+fn with_path_only(mut request: Request<RequestBody>) -> Request<RequestBody> {
+    let target = request.uri().path_and_query().cloned();
+    *request.uri_mut() = Uri::from(target.unwrap_or_else(|| PathAndQuery::from_static("/")));
+    request
 }
 
 #[derive(Debug)]
@@ -144,6 +163,34 @@ pub(super) async fn open(
     Ok(Sender::One(sender))
 }
 
+/// Opens a connection for one request to whatever listens at `address`; any certificate will do.
+pub(crate) async fn once(
+    address: SocketAddr,
+    is_tls: bool,
+) -> Result<http1::SendRequest<RequestBody>, String> {
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| format!("dial tcp {address}: {}", refusal(&error)))?;
+    let _ = stream.set_nodelay(true);
+    if !is_tls {
+        return single(stream).await;
+    }
+    let connector = trust::connector(&Trust { takes_any: true, ..Trust::default() })?;
+    let connector = connector.with_alpn(vec![b"http/1.1".to_vec()]);
+    let name = ServerName::IpAddress(address.ip().into());
+    single(connector.connect(name, stream).await.map_err(|error| trust::text(&error))?).await
+}
+
+async fn single<S>(stream: S) -> Result<http1::SendRequest<RequestBody>, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let connected = http1::handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = connected.map_err(|error| text(&error))?;
+    tasks::spawn("outbound-connection", ended(connection.with_upgrades()));
+    Ok(sender)
+}
+
 /// Runs a connection; it ends when nobody holds its sender.
 async fn ended(connection: impl Future<Output = hyper::Result<()>>) {
     if let Err(error) = connection.await {
@@ -164,7 +211,7 @@ fn refusal(error: &std::io::Error) -> String {
 }
 
 /// Why an exchange failed.
-pub(super) fn text(error: &hyper::Error) -> String {
+pub(crate) fn text(error: &hyper::Error) -> String {
     if error.is_incomplete_message() {
         return "EOF".into();
     }

@@ -15,8 +15,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use http::{Request, StatusCode, header};
-use http_body_util::BodyExt as _;
+use http::{Method, Request, StatusCode, header};
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
@@ -26,7 +27,8 @@ use crate::body::{self, RequestBody};
 use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::pki::KeyCert;
 use connection::{Connections, Sender};
-pub(crate) use place::Place;
+pub(crate) use connection::{once, text};
+pub(crate) use place::{Place, ready};
 use trust::Trust;
 
 // Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP, and without client
@@ -97,25 +99,62 @@ impl Destination {
         let host = authority.parse().map_err(|_| format!("invalid host {authority:?}"))?;
         request.headers_mut().insert(header::HOST, host);
         let is_to_change = request.headers().contains_key(header::UPGRADE);
+        let uri = request.uri().clone();
         let mut failure = "no address".to_owned();
         for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
-            let known = self.connections.take(address).filter(|_| !is_to_change);
-            let opened = match known {
-                Some(sender) => Ok(sender),
-                None => tokio::time::timeout(CONNECT_TIMEOUT, self.connect(address, is_to_change))
-                    .await
-                    .unwrap_or_else(|_| Err(format!("dial tcp {address}: i/o timeout"))),
-            };
-            match opened {
+            if let Some(mut sender) = self.connections.take(address).filter(|_| !is_to_change) {
+                let spare = spare(&request);
+                match sender.send(request).await {
+                    Ok(response) => {
+                        self.connections.share(address, &sender);
+                        return Ok(response);
+                    }
+                    // One that was idle may have been closed just now.
+                    Err(failed) => match failed.request.map(|request| *request).or(spare) {
+                        Some(again) => {
+                            request = again;
+                            request.uri_mut().clone_from(&uri);
+                        }
+                        None => return Err(connection::text(&failed.error)),
+                    },
+                }
+            }
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(address, is_to_change));
+            let opened = opened.await;
+            match opened.unwrap_or_else(|_| Err(format!("dial tcp {address}: i/o timeout"))) {
                 Ok(mut sender) => {
                     self.connections.share(address, &sender);
                     let response = sender.send(request).await;
-                    return response.map_err(|error| connection::text(&error));
+                    return response.map_err(|failed| connection::text(&failed.error));
                 }
                 Err(why) => failure = why,
             }
         }
         Err(failure)
+    }
+
+    /// What is at the destination's own path, if that is there; all of it within `timeout`.
+    pub(crate) async fn get(
+        &self,
+        objects: &dyn Objects,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        let asking = async {
+            let request = Request::get(&self.path)
+                .header(header::ACCEPT, "application/json")
+                .body(body::full(""))
+                .map_err(|error| error.to_string())?;
+            let response = self.forward(objects, request).await?;
+            let status = response.status();
+            let limited = Limited::new(response.into_body(), OUTBOUND_ANSWER_BYTES_MAX);
+            let bytes = limited.collect().await.map_err(|error| error.to_string())?.to_bytes();
+            if status.is_success() { Ok(bytes) } else { Err(status.to_string()) }
+        };
+        let outcome = tokio::time::timeout(timeout, asking).await;
+        let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".into()));
+        outcome.map_err(|why| {
+            format!("Get \"https://{}{}\": {why}", self.place.authority(), self.path)
+        })
     }
 
     /// Sends `body` as JSON and takes the answer, all of it within `timeout`.
@@ -153,7 +192,7 @@ impl Destination {
             match self.connect(address, false).await {
                 Ok(mut sender) => {
                     let response = sender.send(self.request(target, body)?).await;
-                    let response = response.map_err(|error| connection::text(&error))?;
+                    let response = response.map_err(|failed| connection::text(&failed.error))?;
                     return self.read(sender, address, response).await;
                 }
                 Err(why) => failure = why,
@@ -199,6 +238,19 @@ impl Destination {
         self.connections.keep(address, sender);
         Ok(Reply { status: parts.status, bytes: bytes.freeze() })
     }
+}
+
+/// A second copy of a request that may be sent twice: one that only reads and has no body.
+fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    let may_be_sent_twice = matches!(*request.method(), Method::GET | Method::HEAD);
+    if !may_be_sent_twice || !request.body().is_end_stream() {
+        return None;
+    }
+    let mut spare = Request::new(body::full(""));
+    *spare.method_mut() = request.method().clone();
+    *spare.uri_mut() = request.uri().clone();
+    *spare.headers_mut() = request.headers().clone();
+    Some(spare)
 }
 
 impl Reply {

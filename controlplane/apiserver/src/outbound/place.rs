@@ -117,8 +117,7 @@ async fn endpoints(
     if service["spec"]["type"] == "ExternalName" {
         return look_up(service["spec"]["externalName"].as_str().unwrap_or_default(), port).await;
     }
-    let endpoints = objects.get(at("endpoints")).await.map_err(|error| error.to_string())?;
-    let mut all = endpoints.map(|one| addresses(&one, &found["name"])).unwrap_or_default();
+    let mut all = ready(objects, namespace, name, &found["name"]).await.unwrap_or_default();
     if all.is_empty() {
         return Err(format!("no endpoints available for service {name:?}"));
     }
@@ -127,20 +126,53 @@ async fn endpoints(
     Ok(all)
 }
 
-/// The ready addresses that have the named port.
+/// The addresses that are ready behind a Service's port, which has a name or none. `None` if nothing is
+/// said of the Service at all.
+pub(crate) async fn ready(
+    objects: &dyn Objects,
+    namespace: &str,
+    service: &str,
+    port_name: &Value,
+) -> Option<Vec<SocketAddr>> {
+    let slices = objects.slices_of(namespace, service).await.unwrap_or_default();
+    let of_slices: Vec<SocketAddr> =
+        slices.iter().flat_map(|slice| of_slice(slice, port_name)).collect();
+    if !of_slices.is_empty() {
+        return Some(of_slices);
+    }
+    // Endpoints written by hand may not have been copied to a slice yet.
+    let at = ObjectAt { group: "", plural: "endpoints", namespace, name: service };
+    let endpoints = objects.get(at).await.ok().flatten();
+    if slices.is_empty() && endpoints.is_none() {
+        return None;
+    }
+    Some(endpoints.map(|one| addresses(&one, port_name)).unwrap_or_default())
+}
+
+/// The number of the port with this name. A port alone has no name, which is absent or empty.
+fn number_of(ports: &Value, port_name: &Value) -> Option<u16> {
+    let name = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let mut ports = ports.as_array()?.iter();
+    let port = ports.find(|one| name(&one["name"]) == name(port_name))?;
+    u16::try_from(port["port"].as_u64()?).ok()
+}
+
+fn of_slice(slice: &Value, port_name: &Value) -> Vec<SocketAddr> {
+    let Some(port) = number_of(&slice["ports"], port_name) else { return Vec::new() };
+    let all = slice["endpoints"].as_array().into_iter().flatten();
+    // What says nothing of itself is ready.
+    let ready = all.filter(|one| one["conditions"]["ready"] != false);
+    let ips = ready.filter_map(|one| one["addresses"][0].as_str()?.parse::<IpAddr>().ok());
+    ips.map(|ip| SocketAddr::new(ip, port)).collect()
+}
+
+/// The ready addresses of an Endpoints object that have the named port.
 fn addresses(endpoints: &Value, port_name: &Value) -> Vec<SocketAddr> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let mut all = Vec::new();
-    for subset in list(&endpoints["subsets"]) {
-        // A port alone has no name, which is absent or empty.
-        let name = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let ports = list(&subset["ports"]);
-        let port = ports.iter().find(|one| name(&one["name"]) == name(port_name));
-        let Some(port) = port.and_then(|one| u16::try_from(one["port"].as_u64()?).ok()) else {
-            continue;
-        };
-        let ips = list(&subset["addresses"]);
-        let ips = ips.iter().filter_map(|one| one["ip"].as_str()?.parse::<IpAddr>().ok());
+    for subset in endpoints["subsets"].as_array().into_iter().flatten() {
+        let Some(port) = number_of(&subset["ports"], port_name) else { continue };
+        let ips = subset["addresses"].as_array().into_iter().flatten();
+        let ips = ips.filter_map(|one| one["ip"].as_str()?.parse::<IpAddr>().ok());
         all.extend(ips.map(|ip| SocketAddr::new(ip, port)));
     }
     all
@@ -162,6 +194,12 @@ mod tests {
                 "addresses": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.2"}],
                 "notReadyAddresses": [{"ip": "10.0.0.3"}],
                 "ports": [{"name": "https", "port": 8443}]}]}),
+            json!({"kind": "services", "metadata": {"namespace": "g", "name": "by-hand"},
+                "spec": {"ports": [{"port": 443}]}}),
+            json!({"kind": "endpointslices", "metadata": {"namespace": "g", "name": "by-hand-1",
+                "labels": {"kubernetes.io/service-name": "by-hand"}}, "ports": [{"port": 8444}],
+                "endpoints": [{"addresses": ["10.0.0.4"]},
+                    {"addresses": ["10.0.0.5"], "conditions": {"ready": false}}]}),
         ]);
         let ask = async |name: &str, port: u16| {
             let reference = json!({"namespace": "g", "name": name, "port": port});
@@ -171,6 +209,7 @@ mod tests {
         };
         let wanted = ["10.0.0.1:8443".parse().unwrap(), "10.0.0.2:8443".parse().unwrap()];
         assert_eq!(ask("s", 443).await.unwrap(), wanted);
+        assert_eq!(ask("by-hand", 443).await.unwrap(), ["10.0.0.4:8444".parse().unwrap()]);
         for (name, port, text) in [
             ("x", 443, r#"service "x" not found"#),
             ("s", 1, r#"no service port 1 found for service "s""#),

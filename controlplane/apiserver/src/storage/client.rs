@@ -4,6 +4,7 @@
 //! store's own "not changed" answer carries the object that stands in the way, read in the same
 //! transaction, so a caller that lost a race never needs a second read.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use kijabi_proto::mvccpb::KeyValue;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Key, KeyRange, Record, Revision, StoreError};
+use super::{Encryption, Key, KeyRange, Record, Revision, StoreError, encryption};
 use crate::limits::{
     STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX,
 };
@@ -31,6 +32,7 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 #[derive(Clone, Debug)]
 pub struct Client {
     channel: Channel,
+    encryption: Option<Arc<Encryption>>,
 }
 
 /// The outcome of a compare-and-swap.
@@ -73,7 +75,38 @@ impl Client {
             [one] => one.connect_lazy(),
             _ => Channel::balance_list(list.into_iter()),
         };
-        Ok(Self { channel })
+        Ok(Self { channel, encryption: None })
+    }
+
+    /// The same with objects encrypted.
+    #[must_use]
+    pub fn encrypted(self, encryption: Option<Arc<Encryption>>) -> Self {
+        Self { encryption, ..self }
+    }
+
+    /// What the store says of a key, as it was before it was encrypted.
+    pub(super) fn record(&self, kv: KeyValue) -> Record {
+        // Slices of the whole response are copied: one small object must not keep a page alive.
+        let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
+        let opened = self.encryption.as_ref().and_then(|one| one.open(&key, &value));
+        let (value, is_stale) = opened.map_or((value, false), |one| (one.value, one.is_stale));
+        Record { key, value, revision: Revision(kv.mod_revision), lease: kv.lease, is_stale }
+    }
+
+    /// Finds out what is needed to read what is encrypted.
+    pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
+        match &self.encryption {
+            Some(encryption) => encryption.learn(sealed).await,
+            None => Ok(()),
+        }
+    }
+
+    fn page_of(&self, response: RangeResponse) -> Page {
+        Page {
+            revision: revision_of(response.header.as_ref()),
+            count: response.count,
+            records: response.kvs.into_iter().map(|kv| self.record(kv)).collect(),
+        }
     }
 
     /// One object, as the store has it now, and the current revision.
@@ -120,7 +153,11 @@ impl Client {
         let mut pause = RETRY_PAUSE_MIN;
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             match self.kv().range(timed(request.clone())).await {
-                Ok(response) => return Ok(page(response.into_inner())),
+                Ok(response) => {
+                    let response = response.into_inner();
+                    self.learn(sealed(response.kvs.iter())).await?;
+                    return Ok(self.page_of(response));
+                }
                 Err(status) if tries_left == 0 || status.code() != Code::Unavailable => {
                     return Err(status.into());
                 }
@@ -145,6 +182,10 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
+        let value = match &self.encryption {
+            Some(encryption) => encryption.seal(&key.bytes(), value)?,
+            None => value,
+        };
         let put = PutRequest { key: key.bytes(), value: value.into(), lease, ..Default::default() };
         self.swap(key, expected, request_op::Request::RequestPut(put)).await
     }
@@ -172,7 +213,9 @@ impl Client {
         if response.succeeded {
             return Ok(Cas::Done(revision_of(response.header.as_ref())));
         }
-        Ok(Cas::Changed(first_record(response)))
+        let there = first_kv(response);
+        self.learn(sealed(there.iter())).await?;
+        Ok(Cas::Changed(there.map(|kv| self.record(kv))))
     }
 
     /// Claims a round of compaction; the record is what another claimed before.
@@ -280,6 +323,12 @@ fn prepare(endpoint: &str) -> Result<Endpoint, StoreError> {
         .map_err(|error| bad(error.to_string()))
 }
 
+/// Those that are encrypted, with their keys.
+pub(super) fn sealed<'a>(all: impl Iterator<Item = &'a KeyValue>) -> Vec<(Bytes, Bytes)> {
+    let sealed = all.filter(|kv| kv.value.starts_with(encryption::PREFIX));
+    sealed.map(|kv| (kv.key.clone(), kv.value.clone())).collect()
+}
+
 /// Whether a request failed before anything of it left this process. Only then may a write be sent
 /// again: any other failure leaves open whether it happened.
 fn was_not_sent(status: &tonic::Status) -> bool {
@@ -291,14 +340,6 @@ fn was_not_sent(status: &tonic::Status) -> bool {
         source = error.source();
     }
     false
-}
-
-fn page(response: RangeResponse) -> Page {
-    Page {
-        revision: revision_of(response.header.as_ref()),
-        count: response.count,
-        records: response.kvs.into_iter().map(record).collect(),
-    }
 }
 
 fn range() -> RangeRequest {
@@ -315,23 +356,9 @@ fn revision_of(header: Option<&kijabi_proto::etcdserverpb::ResponseHeader>) -> R
     Revision(header.map_or(0, |header| header.revision))
 }
 
-pub(super) fn record(kv: KeyValue) -> Record {
-    // Slices of the whole response are copied: one small object must not keep a page alive.
-    Record {
-        key: Bytes::copy_from_slice(&kv.key),
-        value: Bytes::copy_from_slice(&kv.value),
-        revision: Revision(kv.mod_revision),
-        lease: kv.lease,
-    }
-}
-
 fn first_kv(response: TxnResponse) -> Option<KeyValue> {
     response.responses.into_iter().find_map(|op| match op.response {
         Some(response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next(),
         _ => None,
     })
-}
-
-fn first_record(response: TxnResponse) -> Option<Record> {
-    first_kv(response).map(record)
 }

@@ -6,6 +6,7 @@
 
 mod client;
 mod compactor;
+mod encryption;
 mod error;
 mod key;
 mod lease;
@@ -17,6 +18,7 @@ mod watch;
 
 pub use client::{Cas, Client, Page};
 pub use compactor::{history, run_compactor};
+pub use encryption::Encryption;
 pub use error::StoreError;
 pub use key::{Key, KeyRange};
 pub use lease::LeasePool;

@@ -1,15 +1,17 @@
 //! A stored object: its bytes, and the revision that is its resourceVersion.
 //!
 //! Owns: the stored form, JSON without `metadata.resourceVersion`; protobuf, as kube-apiserver
-//! writes it, is read as well. Must not know: kinds. The version is not part of the value; it is the
+//! writes it, is read as well, and so are definitions of custom resources in the old form that it still
+//! stores them in. The version is not part of the value; it is the
 //! revision the store gave the write, put back in when the object is read (RV-1).
 
 use bytes::Bytes;
 use kijabi_meta::codec;
+use kijabi_meta::custom::old_form;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
-use super::{Revision, StoreError};
+use super::{Revision, StoreError, encryption};
 
 /// One key with its value as the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub struct Record {
     pub revision: Revision,
     /// The lease it lives by, 0 for none.
     pub lease: i64,
+    /// Whether it is stored with a key that is no longer written with.
+    pub is_stale: bool,
 }
 
 impl Record {
@@ -35,11 +39,19 @@ impl Record {
 pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, StoreError> {
     let corrupt =
         |why: String| StoreError::Corrupt { key: String::from_utf8_lossy(key).into_owned(), why };
+    if value.starts_with(encryption::PREFIX) {
+        let shown = value.splitn(6, |byte| *byte == b':').take(5).map(String::from_utf8_lossy);
+        let shown = shown.collect::<Vec<_>>().join(":");
+        return Err(corrupt(format!("it is encrypted ({shown}), and no provider can read it")));
+    }
     let mut object: Value = if value.starts_with(codec::protobuf::PREFIX) {
         codec::decode_stored(value).map_err(|e| corrupt(e.to_string()))?
     } else {
         serde_json::from_slice(value).map_err(|e| corrupt(e.to_string()))?
     };
+    if object.get("apiVersion").is_some_and(|version| version == old_form::OLD_VERSION) {
+        old_form::to_v1(&mut object);
+    }
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return Err(corrupt("it has no metadata".into()));
     };
@@ -114,8 +126,18 @@ mod tests {
     }
 
     #[test]
+    fn a_definition_that_kube_apiserver_stored_keeps_its_schema() {
+        let stored =
+            br#"{"apiVersion":"apiextensions.k8s.io/v1beta1","metadata":{"name":"x"},"spec":{
+            "version":"v1","validation":{"a":1},"versions":[{"name":"v1"}]}}"#;
+        let read = decode(b"/k", stored, Revision(7)).unwrap();
+        assert_eq!(read["apiVersion"], "apiextensions.k8s.io/v1");
+        assert_eq!(read["spec"]["versions"][0]["schema"], json!({"a": 1}));
+    }
+
+    #[test]
     fn a_value_that_is_no_object_is_an_error_that_names_its_key() {
-        for bad in [&b"{"[..], b"[]", b"{}", b"k8s\0"] {
+        for bad in [&b"{"[..], b"[]", b"{}", b"k8s\0", b"k8s:enc:aescbc:v1:k:x"] {
             let error = decode(b"/registry/pods/g/x", bad, Revision(1)).unwrap_err();
             assert!(error.to_string().contains("/registry/pods/g/x"), "{error}");
         }

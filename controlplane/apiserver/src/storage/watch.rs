@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 
-use super::client::record;
+use super::client::sealed;
 use super::{Client, KeyRange, Record, Revision, StoreError};
 use crate::limits::WATCH_REQUEST_QUEUE_MAX;
 
@@ -42,6 +42,7 @@ pub struct FeedItem {
 pub struct Feed {
     requests: mpsc::Sender<WatchRequest>,
     responses: tonic::Streaming<WatchResponse>,
+    client: Client,
     /// Changes of a revision whose other fragments are still to come.
     partial: Vec<Change>,
 }
@@ -70,7 +71,7 @@ impl Feed {
         // Without a leader no event comes; better to fail and try another endpoint.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let responses = client.watch_client().watch(request).await?.into_inner();
-        Ok(Self { requests, responses, partial: Vec::new() })
+        Ok(Self { requests, responses, client: client.clone(), partial: Vec::new() })
     }
 
     /// Asks the store to say how far this watch is complete.
@@ -92,6 +93,8 @@ impl Feed {
             if response.created {
                 continue;
             }
+            let events = response.events.iter();
+            self.client.learn(sealed(events.filter_map(|event| event.kv.as_ref()))).await?;
             if let Some(item) = self.take(response)? {
                 return Ok(item);
             }
@@ -101,7 +104,7 @@ impl Feed {
     /// The revisions that are whole with this response, if any is.
     fn take(&mut self, response: WatchResponse) -> Result<Option<FeedItem>, StoreError> {
         for event in response.events {
-            self.partial.push(change(event)?);
+            self.partial.push(change(&self.client, event)?);
         }
         let Some(last) = self.partial.last().map(|last| last.revision) else {
             let revision = Revision(response.header.as_ref().map_or(0, |header| header.revision));
@@ -126,12 +129,12 @@ fn canceled(response: &WatchResponse) -> StoreError {
     StoreError::Other(format!("the watch was cancelled: {}", response.cancel_reason))
 }
 
-fn change(event: Event) -> Result<Change, StoreError> {
+fn change(client: &Client, event: Event) -> Result<Change, StoreError> {
     let removed = event.r#type() == EventType::Delete;
     let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
     Ok(Change {
         revision: Revision(kv.mod_revision),
         key: Bytes::copy_from_slice(&kv.key),
-        now: (!removed).then(|| record(kv)),
+        now: (!removed).then(|| client.record(kv)),
     })
 }

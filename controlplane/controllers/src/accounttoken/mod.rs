@@ -38,8 +38,7 @@ pub(crate) fn start(context: &Context, ca_pem: &str) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let secrets = caches.account_tokens();
-    let to = queue.clone();
-    secrets.subscribe(move |change| to.add(Key::of(change.latest().as_ref())));
+    secrets.feed(&queue);
     let (client, ca_pem) = (context.client.clone(), ca_pem.to_owned());
     worker::spawn(context, caches, Arc::new(AccountToken { client, ca_pem, secrets }), queue, 1);
 }

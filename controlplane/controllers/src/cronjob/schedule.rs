@@ -99,7 +99,13 @@ impl Fields {
         const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = fields.as_slice() else { return None };
-        let is_any = |field: &str| field.split(',').any(|part| matches!(part, "*" | "?"));
+        // `*/1` says no more than `*`, and counts as one.
+        let is_any = |field: &str| {
+            field.split(',').any(|part| {
+                let (span, step) = part.split_once('/').unwrap_or((part, "1"));
+                matches!(span, "*" | "?") && step.parse() == Ok(1)
+            })
+        };
         Some(Self {
             minutes: bits(minutes, (0, 59), &[])?,
             hours: bits(hours, (0, 23), &[])?,
@@ -230,6 +236,7 @@ mod tests {
             ("@monthly", ["2026-02-01T00:00", "2026-03-01T00:00", "2026-04-01T00:00"]),
             // A day of the month or a weekday.
             ("0 0 3 * sun", ["2026-01-03T00:00", "2026-01-04T00:00", "2026-01-11T00:00"]),
+            ("0 0 */1 * sun", ["2026-01-04T00:00", "2026-01-11T00:00", "2026-01-18T00:00"]),
             ("0 0 29 2 *", ["2028-02-29T00:00", "2032-02-29T00:00", "2036-02-29T00:00"]),
             ("@every 1h30m", ["2026-01-01T01:30", "2026-01-01T03:00", "2026-01-01T04:30"]),
         ] {

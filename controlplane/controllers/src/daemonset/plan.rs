@@ -97,7 +97,8 @@ impl<'a> View<'a> {
 
 /// The steps to take now. `wait`: how long a failed pod on this node still stays.
 pub(crate) fn plan(view: &View<'_>, wait: impl Fn(&str) -> Option<Duration>) -> Steps {
-    let mut steps = Steps { delete: view.strays.clone(), ..Steps::default() };
+    let strays = view.strays.iter().filter(|pod| stays(pod)).cloned();
+    let mut steps = Steps { delete: strays.collect(), ..Steps::default() };
     let surges = rolling::surges(view.set);
     for spot in &view.spots {
         match spot.fit {

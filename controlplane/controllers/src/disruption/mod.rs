@@ -8,13 +8,15 @@ mod reconcile;
 mod scale;
 mod stale;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_client::{Key, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
+use parking_lot::RwLock;
 
 use self::reconcile::Budgets;
 use self::scale::Scales;
@@ -24,13 +26,17 @@ use crate::{Context, limits, worker};
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
+    let selectors = Arc::new(Selectors::default());
+    let known = selectors.clone();
+    caches.of::<PodDisruptionBudget>().subscribe(move |change| {
+        let key = Key::of(change.latest().as_ref());
+        known.set(key, change.new.as_deref().and_then(selector_of));
+    });
     caches.of::<PodDisruptionBudget>().feed(&queue);
-    let (to, budgets) = (queue.clone(), caches.of::<PodDisruptionBudget>());
+    let to = queue.clone();
     caches.of::<Pod>().subscribe(move |change| {
         for pod in [&change.old, &change.new].into_iter().flatten() {
-            for budget in budgets_of(pod, &budgets) {
-                to.add(budget);
-            }
+            selectors.budgets_of(pod).into_iter().for_each(|budget| to.add(budget));
         }
     });
     let controller = Arc::new(Budgets {
@@ -49,19 +55,69 @@ pub(crate) fn start(context: &Context) {
     stale::start(context);
 }
 
-/// Whether a budget is about a pod of its namespace. One without a selector is about none, and one
-/// with an empty selector about all.
-fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.clone());
-    let selector = selector.and_then(|selector| Selector::try_from(selector).ok());
-    let labels = pod.metadata.labels.clone().unwrap_or_default();
-    selector.is_some_and(|selector| selector.matches(&labels))
+/// The selectors of all budgets that have one: pods change too often to compile them each time.
+#[derive(Default)]
+struct Selectors(RwLock<BTreeMap<Key, Selector>>);
+
+// === impl Selectors ===
+
+impl Selectors {
+    fn set(&self, budget: Key, selector: Option<Selector>) {
+        match selector {
+            Some(selector) => drop(self.0.write().insert(budget, selector)),
+            None => drop(self.0.write().remove(&budget)),
+        }
+    }
+
+    /// The budgets that are about a pod.
+    fn budgets_of(&self, pod: &Pod) -> Vec<Key> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let all = self.0.read();
+        let here = all.range(Key::new(namespace, "")..);
+        here.take_while(|(key, _)| key.namespace == namespace)
+            .filter(|(_, selector)| selects(selector, pod))
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
 }
 
-fn budgets_of(pod: &Pod, budgets: &Cache<PodDisruptionBudget>) -> Vec<Key> {
-    if budgets.is_empty() {
-        return Vec::new();
+/// Which pods of its namespace a budget is about. One without a selector is about none, and one with an
+/// empty selector about all.
+fn selector_of(budget: &PodDisruptionBudget) -> Option<Selector> {
+    Selector::try_from(budget.spec.as_ref()?.selector.clone()?).ok()
+}
+
+fn selects(selector: &Selector, pod: &Pod) -> bool {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    selector.matches(pod.metadata.labels.as_ref().unwrap_or(&NONE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_pod_wakes_the_budgets_of_its_namespace_that_select_it() {
+        let selectors = Selectors::default();
+        for (namespace, name, selector) in [
+            ("a", "all", json!({})),
+            ("a", "none", json!(null)),
+            ("a", "web", json!({"matchLabels": {"app": "web"}})),
+            ("b", "other", json!({})),
+        ] {
+            let budget = json!({"spec": {"selector": selector}});
+            let budget = serde_json::from_value(budget).unwrap();
+            selectors.set(Key::new(namespace, name), selector_of(&budget));
+        }
+        let woken = |labels| {
+            let pod = json!({"metadata": {"namespace": "a", "labels": labels}});
+            let all = selectors.budgets_of(&serde_json::from_value(pod).unwrap());
+            all.into_iter().map(|key| key.name).collect::<Vec<_>>()
+        };
+        assert_eq!(woken(json!({"app": "web"})), ["all", "web"]);
+        assert_eq!(woken(json!(null)), ["all"]);
+        selectors.set(Key::new("a", "all"), None);
+        assert!(woken(json!(null)).is_empty());
     }
-    let all = budgets.in_namespace(pod.metadata.namespace.as_deref().unwrap_or_default());
-    all.iter().filter(|budget| selects(budget, pod)).map(|budget| Key::of(&**budget)).collect()
 }

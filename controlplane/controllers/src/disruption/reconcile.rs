@@ -14,7 +14,7 @@ use kube::api::{Api, PostParams};
 
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
-use super::selects;
+use super::{selector_of, selects};
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
 /// The disruption controller.
@@ -32,7 +32,8 @@ impl Reconcile for Budgets {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(budget) = self.cache.get(key) else { return Ok(None) };
         let mut pods = self.pods.in_namespace(&key.namespace);
-        pods.retain(|pod| selects(&budget, pod));
+        let selector = selector_of(&budget);
+        pods.retain(|pod| selector.as_ref().is_some_and(|selector| selects(selector, pod)));
         let mut scale = 0;
         if needs_scale(&budget) {
             match self.scales.of(&pods).await {

@@ -177,10 +177,8 @@ impl Pass<'_> {
             return;
         }
         condition::set(status, SUSPENDED, is, reason, message, self.now);
-        if !is {
-            // The deadline counts the time it is active.
-            status.start_time = Some(whole_seconds(self.now));
-        }
+        // The deadline counts the time that the job is active, from when it is resumed.
+        status.start_time = (!is).then(|| whole_seconds(self.now));
         self.steps.told.push(Told(EventType::Normal, event, message.to_owned()));
     }
 

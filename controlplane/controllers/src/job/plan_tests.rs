@@ -193,6 +193,23 @@ fn a_suspended_job_has_no_pods_and_none_of_them_failed() {
 }
 
 #[test]
+fn the_deadline_begins_anew_when_a_job_is_resumed() {
+    let spec = json!({"activeDeadlineSeconds": 60});
+    let mut world = World::new(spec, |_, _| "Running");
+    for suspend in [false, true] {
+        world.job.spec.as_mut().unwrap().suspend = Some(suspend);
+        for _ in 0..4 {
+            world.pass();
+        }
+        assert_eq!(world.status().start_time.is_none(), suspend);
+    }
+    world.job.spec.as_mut().unwrap().suspend = Some(false);
+    let steps = plan(&world.job, &[], true, crate::testing::at(1_000_000));
+    assert_eq!(steps.status.conditions.unwrap().len(), 1, "it is not over");
+    assert!(matches!(steps.action, Action::Create(_)));
+}
+
+#[test]
 fn without_completions_one_success_is_enough() {
     let spec = json!({"parallelism": 3});
     let world = World::new(spec, |made, _| if made < 3 { "Failed" } else { "Succeeded" }).run();

@@ -179,8 +179,8 @@ impl Controller {
 
     /// What the pods count for; each version of a pod is looked at once.
     fn pods_in(&self, namespace: &str) -> Vec<Arc<Charge>> {
-        let mut all = self.charges.lock();
-        let mut known = all.remove(namespace).unwrap_or_default();
+        // Not locked while pods are looked at: each namespace has one worker at a time.
+        let mut known = self.charges.lock().remove(namespace).unwrap_or_default();
         let mut fresh = ByUid::new();
         for pod in self.pods.in_namespace(namespace) {
             let meta = &pod.metadata;
@@ -196,7 +196,7 @@ impl Controller {
             fresh.insert(uid, (version, charge));
         }
         let charges = fresh.values().map(|(_, charge)| charge.clone()).collect();
-        all.insert(namespace.to_owned(), fresh);
+        self.charges.lock().insert(namespace.to_owned(), fresh);
         charges
     }
 

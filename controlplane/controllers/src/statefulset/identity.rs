@@ -6,6 +6,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use serde_json::{Value, json};
 
+use super::claims;
 use crate::history::POD_LABEL;
 use crate::pod_control::pod_of;
 
@@ -39,6 +40,7 @@ pub(crate) fn new_pod(
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name);
     spec.subdomain = set.spec.as_ref().and_then(|spec| spec.service_name.clone());
+    claims::mount(set, ordinal, &mut pod);
     pod
 }
 

@@ -1,22 +1,24 @@
 //! StatefulSets: pods with names that stay, made and taken in order.
 //!
-//! Owns: which changes wake which set. Must not know: volumes, which are not served yet. A newcomer's
-//! trap: a pod's number is in its name; two pods with one name cannot be, so the old one must be gone
-//! before the new one comes.
+//! Owns: which changes wake which set. Must not know: how volumes are made. A pod's number is in its name;
+//! two pods with one name cannot be, so the old one must be gone before the new one comes.
 
+mod claims;
 mod identity;
 mod plan;
 mod reconcile;
 mod status;
+mod storage;
 
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::StatefulSets;
+use self::storage::Storage;
 use crate::expectations::Expectations;
 use crate::history::{self, Remembered};
 use crate::pod_control::{PodControl, Wording};
@@ -33,6 +35,7 @@ pub(crate) fn start(context: &Context) {
     caches.of::<ControllerRevision>().subscribe(move |change| {
         history::on_revision(change, &sets, &to);
     });
+    let events = context.recorder("statefulset-controller");
     let controller = Arc::new(StatefulSets {
         cache: caches.of::<StatefulSet>(),
         revisions: caches.of::<ControllerRevision>(),
@@ -40,8 +43,13 @@ pub(crate) fn start(context: &Context) {
         control: PodControl {
             client: context.client.clone(),
             expectations,
-            events: context.recorder("statefulset-controller"),
+            events: events.clone(),
             wording: Wording::OfStatefulSets,
+        },
+        storage: Storage {
+            client: context.client.clone(),
+            cache: caches.of::<PersistentVolumeClaim>(),
+            events,
         },
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);

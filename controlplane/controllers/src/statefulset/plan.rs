@@ -68,7 +68,7 @@ impl<'a> View<'a> {
     }
 
     /// The numbers that pods are to have.
-    fn ordinals(&self) -> Range<i32> {
+    pub(crate) fn ordinals(&self) -> Range<i32> {
         let start = self.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
         start..start.saturating_add(self.replicas())
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use kijabi_client::events::EventType;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -15,6 +14,7 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use super::identity::{lost_label, new_pod, ordinal_of, revision_of};
 use super::plan::{Steps, View, plan};
 use super::status::status;
+use super::storage::Storage;
 use crate::history::{self, History, Outcome, Remembered as _};
 use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
@@ -27,6 +27,7 @@ pub(crate) struct StatefulSets {
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
     pub(crate) pods: Arc<Cache<Pod>>,
     pub(crate) control: PodControl,
+    pub(crate) storage: Storage,
 }
 
 impl Reconcile for StatefulSets {
@@ -52,7 +53,7 @@ impl Reconcile for StatefulSets {
         let (newest, current) = (&history.newest, current_of(&set, &history));
         let view = View::new(&set, (name_of(current), name_of(newest)), &pods, now());
         let mut outcome = Ok(());
-        if is_caught_up && !self.waits_for_volumes(&set) {
+        if is_caught_up {
             let templates = (template_of(current)?, template_of(newest)?);
             outcome = self.carry_out(&view, templates, plan(&view)).await;
             if outcome.is_ok() {
@@ -86,22 +87,6 @@ fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Error> 
 // === impl StatefulSets ===
 
 impl StatefulSets {
-    // Differs from Kubernetes: PersistentVolumeClaims are not served yet, so a set that asks for them
-    // gets no pods, and an event that says so.
-    fn waits_for_volumes(&self, set: &StatefulSet) -> bool {
-        let claims = set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_ref());
-        if claims.is_none_or(Vec::is_empty) {
-            return false;
-        }
-        let name = set.metadata.name.as_deref().unwrap_or_default();
-        let message = format!(
-            "create Pods in StatefulSet {name} failed error: \
-             volumeClaimTemplates need PersistentVolumeClaims, which this cluster does not serve yet"
-        );
-        self.control.events.note(set, EventType::Warning, "FailedCreate", "", message);
-        true
-    }
-
     async fn carry_out(
         &self,
         view: &View<'_>,
@@ -116,6 +101,7 @@ impl StatefulSets {
             let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
             ignore_not_found(patched)?;
         }
+        self.storage.prepare(view, &steps).await?;
         let pod = |number: usize| {
             let (ordinal, is_updated) = steps.create[number];
             let (template, revision) =

@@ -3,6 +3,7 @@
 //! Owns: the meaning of names, which overloads a call may mean, and the errors of both. What it finds out
 //! is written into the tree.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::functions::{self, Function, Overload};
@@ -16,7 +17,7 @@ use super::value::{Text, Value};
 /// What an expression may name.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
-    variables: Vec<(Name, Type)>,
+    variables: BTreeMap<Name, Type>,
     /// Whether it may make patches, and objects with any fields.
     has_patches: bool,
 }
@@ -25,7 +26,26 @@ impl Environment {
     /// With one more variable. Its name may have dots.
     #[must_use]
     pub fn with(mut self, name: &str, ty: Type) -> Self {
-        self.variables.push((name.into(), ty));
+        self.variables.insert(name.into(), ty);
+        self
+    }
+
+    /// Gives the object `owner` one more field, which has a variable of its own, too: both `owner.field`
+    /// and `has(owner.field)` can be said.
+    pub(crate) fn add_field(&mut self, owner: &str, field: &str, ty: Type) {
+        let whole = self.variables.entry(owner.into());
+        let whole = whole.or_insert_with(|| Object::known(&format!("kubernetes.{owner}"), &[]));
+        if let Type::Object(object) = whole {
+            Arc::make_mut(object).add(field, &ty);
+        }
+        self.variables.insert(format!("{owner}.{field}").into(), ty);
+    }
+
+    /// Without a variable and its fields.
+    #[must_use]
+    pub(crate) fn without(mut self, name: &str) -> Self {
+        let is_field = |one: &str| one.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
+        self.variables.retain(|one, _| **one != *name && !is_field(one));
         self
     }
 
@@ -47,7 +67,7 @@ impl Environment {
     }
 
     fn variable(&self, name: &str) -> Option<&Type> {
-        self.variables.iter().rev().find(|(one, _)| **one == *name).map(|(_, ty)| ty)
+        self.variables.get(name)
     }
 }
 

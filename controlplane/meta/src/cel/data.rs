@@ -126,11 +126,11 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
         Value::Timestamp(moment) => moment.to_string().into(),
         Value::Quantity(quantity) => quantity.to_string().into(),
         Value::List(List::Held(items, _)) => {
-            meter.work(items.len() * 64)?;
+            items.iter().try_for_each(|item| weigh(item, meter))?;
             Json::from(items.to_vec())
         }
         Value::Map(Map::Held(fields, _)) => {
-            meter.work(fields.len() * 64)?;
+            fields.iter().try_for_each(|field| weigh_field(field, meter))?;
             Json::Object((*fields).clone())
         }
         Value::List(List::Made(items) | List::Joined(items, _)) => {
@@ -153,4 +153,35 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
         Value::Optional(Some(inner)) => return json(inner, meter),
         _ => return Ok(None),
     }))
+}
+
+/// Counts a copy of all that is in a part of an object.
+fn weigh(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
+    meter.work(size_of::<Json>())?;
+    match json {
+        Json::String(text) => meter.work(text.len()),
+        Json::Array(items) => items.iter().try_for_each(|item| weigh(item, meter)),
+        Json::Object(fields) => fields.iter().try_for_each(|field| weigh_field(field, meter)),
+        _ => Ok(()),
+    }
+}
+
+fn weigh_field((name, value): (&String, &Json), meter: &mut Meter) -> Result<(), Fault> {
+    meter.work(name.len() + size_of::<String>())?;
+    weigh(value, meter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::meter::CALL_MAX;
+    use super::*;
+
+    #[test]
+    fn copies_count_with_all_that_is_in_them() {
+        let text = Json::from("x".repeat(1 << 20));
+        let deep = serde_json::json!([{"a": [text]}]);
+        let (value, mut meter) = (Value::plain(&deep), Meter::new(CALL_MAX));
+        let copies = (0..100).take_while(|_| json(&value, &mut meter).is_ok()).count();
+        assert_eq!(copies, 63);
+    }
 }

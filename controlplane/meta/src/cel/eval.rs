@@ -99,7 +99,20 @@ impl<'a> Evaluator<'a, '_> {
         found.unwrap_or_else(|| Err(Fault::new(format!("no such attribute(s): {name}"))))
     }
 
+    /// `variables.?x`: what has a variable of its own is no field of a value.
+    fn optional_variable(&mut self, select: &Select) -> Option<Outcome<'a>> {
+        let Node::Ident(owner) = &select.of.node else { return None };
+        if select.how != How::Optional || self.locals.iter().any(|(one, _)| one == owner) {
+            return None;
+        }
+        self.scope.variable(&format!("{owner}.{}", select.field), self.meter)
+    }
+
     fn select(&mut self, select: &Select, root: u64) -> Outcome<'a> {
+        if let Some(found) = self.optional_variable(select) {
+            self.meter.charge(root)?;
+            return optional(Value::Null, true, |_| found);
+        }
         let of = self.attribute(&select.of, root)?;
         let field = |of: Value<'a>| match of {
             Value::Map(map) => map.field(&select.field).transpose(),

@@ -6,11 +6,18 @@
 use std::fmt;
 use std::sync::Arc;
 
+use regex::Regex;
+
+use crate::custom::schema::{PATTERN_BYTES_MAX, compile_within};
+
 /// What one evaluation may cost.
 pub const CALL_MAX: u64 = 1_000_000;
 /// Steps and bytes of one evaluation, some tenths of a second.
 // Differs from Kubernetes: it counts only the cost.
 const WORK_MAX: usize = 64 << 20;
+
+/// Bytes that most patterns take when they are compiled; each compilation counts for as much work.
+const PATTERN_BYTES: usize = 64 << 10;
 
 /// Why there is no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,12 +53,14 @@ pub struct Meter {
     cost: u64,
     cost_max: u64,
     work: usize,
+    /// The pattern that was compiled last: a loop mostly has the same one in each round.
+    pattern: Option<(Box<str>, Regex)>,
 }
 
 impl Meter {
     /// An evaluation that may cost `cost_max`.
     pub fn new(cost_max: u64) -> Self {
-        Self { cost: 0, cost_max, work: 0 }
+        Self { cost: 0, cost_max, work: 0, pattern: None }
     }
 
     /// What it has cost so far.
@@ -68,5 +77,25 @@ impl Meter {
     pub(super) fn work(&mut self, steps: usize) -> Result<(), Fault> {
         self.work = self.work.saturating_add(steps);
         if self.work > WORK_MAX { Err(Fault::TooCostly) } else { Ok(()) }
+    }
+
+    /// Compiles a pattern that is only known now.
+    pub(super) fn compile(&mut self, pattern: &str) -> Result<&Regex, Fault> {
+        let last = self.pattern.take().filter(|(last, _)| **last == *pattern);
+        let compiled = match last {
+            Some((_, compiled)) => compiled,
+            None => self.compile_anew(pattern)?,
+        };
+        Ok(&self.pattern.insert((pattern.into(), compiled)).1)
+    }
+
+    fn compile_anew(&mut self, pattern: &str) -> Result<Regex, Fault> {
+        self.work(pattern.len() + PATTERN_BYTES)?;
+        let mut compiled = compile_within(pattern, PATTERN_BYTES);
+        if matches!(compiled, Err(regex::Error::CompiledTooBig(_))) {
+            self.work(PATTERN_BYTES_MAX * 4)?;
+            compiled = compile_within(pattern, PATTERN_BYTES_MAX);
+        }
+        compiled.map_err(|_| Fault::new(format!("error parsing regexp: `{pattern}`")))
     }
 }

@@ -94,6 +94,11 @@ impl Program {
         Ok(Self { expr, result, cost_max, variables })
     }
 
+    /// Keeps no more of the result's type than `ty`.
+    pub(crate) fn forget_result(&mut self, ty: Type) {
+        self.result = ty;
+    }
+
     /// The type of its values.
     pub fn result(&self) -> &Type {
         &self.result
@@ -131,6 +136,8 @@ fn names(expr: &Expr, found: &mut Vec<syntax::Name>) {
 
 /// Does beforehand what needs no variables: constant lists, conversions of constants, patterns.
 fn prepare(expr: &mut Expr) -> Result<(), Fault> {
+    // Types are for the checks, and may hold on to much.
+    expr.ty = Type::Dyn;
     for part in expr.node.parts_mut() {
         prepare(part)?;
     }

@@ -205,8 +205,10 @@ impl Parser<'_> {
             // Chains of `&&` and `||` are one node, however long.
             left = match left.node {
                 Node::Call(mut call) if level <= 2 && call.function.as_ref() == name => {
+                    let depth = left.depth.max(right.depth + 1);
+                    let size = left.size.saturating_add(right.size);
                     call.args.push(right);
-                    self.node(left.at, Node::Call(call))
+                    self.bounded(Expr { depth, size, node: Node::Call(call), ..left })
                 }
                 node => {
                     let left = Expr { node, ..left };

@@ -57,7 +57,7 @@ pub(super) enum Items {
 }
 
 /// An object with known fields.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Object {
     /// The name of the type.
     pub(super) name: Name,
@@ -96,6 +96,11 @@ impl Object {
         let field = |(name, ty): &(&str, Type)| ((*name).to_owned(), Arc::new(Shape::of_type(ty)));
         let fields = fields.iter().map(field).collect();
         Type::Object(Arc::new(Self { name: name.into(), fields, is_open: false }))
+    }
+
+    /// Adds a field, or takes the place of the one that has its name.
+    pub(super) fn add(&mut self, name: &str, ty: &Type) {
+        self.fields.insert(name.to_owned(), Arc::new(Shape::of_type(ty)));
     }
 
     /// The field that an expression means by a name.

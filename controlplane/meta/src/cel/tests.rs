@@ -342,6 +342,8 @@ fn no_expression_takes_for_ever() {
             "b".repeat(40_000)
         ),
         format!("[['a']]{}.size() > 0", ".map(x, x + x)".repeat(60)),
+        // Each round has a pattern of its own.
+        "lists.range(5000).all(x, 'a'.matches('a{0,' + string(x) + '}'))".into(),
     ] {
         let found = evaluated(&source);
         assert_eq!(found, Err("operation cancelled: actual cost limit exceeded".into()));
@@ -363,6 +365,6 @@ fn no_expression_takes_for_ever() {
     assert!(matches!(evaluated(&deep), Ok((true, _))));
     let long = format!("1{} == 240", " + 1".repeat(239));
     assert!(matches!(evaluated(&long), Ok((true, _))));
-    let chain = vec!["true"; 5_000].join(" && ");
+    let chain = vec!["true"; 12_000].join(" && ");
     assert!(matches!(evaluated(&chain), Ok((true, _))));
 }

@@ -118,7 +118,7 @@ impl<'a> Value<'a> {
     }
 
     /// The value as JSON, if it has such a form and is not too large.
-    pub(crate) fn to_json(&self) -> Option<serde_json::Value> {
+    pub fn to_json(&self) -> Option<serde_json::Value> {
         data::json(self, &mut Meter::new(CALL_MAX)).ok().flatten()
     }
 

@@ -9,6 +9,7 @@ pub mod definition;
 pub(crate) mod format;
 mod invariants;
 mod names;
+pub mod old_form;
 mod path;
 pub(crate) mod prune;
 pub(crate) mod rules;

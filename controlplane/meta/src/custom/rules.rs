@@ -379,26 +379,10 @@ impl Run {
             return Err(Stop);
         }
         self.budget -= meter.cost();
-        let shown = rule.shown();
         match result {
             Ok(Cel::Bool(true)) => return Ok(()),
             Ok(_) => {}
-            Err(why @ Fault::TooCostly) => {
-                let text = "no further validation rules will be run due to call cost exceeds limit \
-                            for rule";
-                self.refuse(rules, &format!("'{why}': {text}: {shown}"));
-                return Err(Stop);
-            }
-            Err(why) if why.to_string().starts_with("no such overload") => {
-                let text = "call arguments did not match a supported operator, function or macro \
-                            signature for rule";
-                self.refuse(rules, &format!("'{why}': {text}: {shown}"));
-                return Ok(());
-            }
-            Err(why) => {
-                self.refuse(rules, &format!("{why} evaluating rule: {shown}"));
-                return Ok(());
-            }
+            Err(why) => return self.not_evaluated(rules, &why, rule.shown()),
         }
         // Differs from Kubernetes: what an update leaves as it was gives no warning either.
         let is_left = !uses_old && same.is_same();
@@ -416,6 +400,24 @@ impl Run {
                 Err(Stop)
             }
         }
+    }
+
+    /// Refuses the value because a rule has no result; nothing is looked at after one that costs too much.
+    fn not_evaluated(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Stop> {
+        if matches!(why, Fault::TooCostly) {
+            let text = "no further validation rules will be run due to call cost exceeds limit \
+                        for rule";
+            self.refuse(rules, &format!("'{why}': {text}: {shown}"));
+            return Err(Stop);
+        }
+        if why.to_string().starts_with("no such overload") {
+            let text = "call arguments did not match a supported operator, function or macro \
+                        signature for rule";
+            self.refuse(rules, &format!("'{why}': {text}: {shown}"));
+        } else {
+            self.refuse(rules, &format!("{why} evaluating rule: {shown}"));
+        }
+        Ok(())
     }
 
     fn failed(

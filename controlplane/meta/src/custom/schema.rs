@@ -4,6 +4,8 @@
 //! items), which pruning and defaulting follow, and limits, which may be nested in `allOf` and the like.
 
 use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::str::Chars;
 use std::sync::OnceLock;
 
 use regex::{Regex, RegexBuilder};
@@ -228,11 +230,21 @@ impl Pattern {
 }
 
 /// Bytes that a compiled pattern may take.
-const PATTERN_BYTES_MAX: usize = 2 << 20;
+pub(crate) const PATTERN_BYTES_MAX: usize = 2 << 20;
+
+/// How often a part of a pattern may be repeated, which is Go's limit.
+const TIMES_MAX: u64 = 1_000;
+/// Letters that are looked at to see whether a brace begins a repetition.
+const REPETITION_LETTERS_MAX: usize = 24;
 
 /// Compiles a pattern in Go's syntax.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&translated(pattern)?).size_limit(PATTERN_BYTES_MAX).build()
+    compile_within(pattern, PATTERN_BYTES_MAX)
+}
+
+/// The same for a pattern that may take no more than `bytes` when it is compiled.
+pub(crate) fn compile_within(pattern: &str, bytes: usize) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(&translated(pattern)?).size_limit(bytes).build()
 }
 
 /// Go's syntax in that of the regex crate: there `\d` and its like are ASCII, and what is special
@@ -253,18 +265,19 @@ fn translated(pattern: &str) -> Result<String, regex::Error> {
                 }
                 out.push(letter);
             }
-            '\\' => match letters.next() {
-                Some('d') => out.push_str("[0-9]"),
-                Some('D') => out.push_str("[^0-9]"),
-                Some('w') => out.push_str("[0-9A-Za-z_]"),
-                Some('W') => out.push_str("[^0-9A-Za-z_]"),
-                Some('s') => out.push_str(r"[\t\n\f\r ]"),
-                Some('S') => out.push_str(r"[^\t\n\f\r ]"),
-                Some('b') if !in_class => out.push_str(r"(?-u:\b)"),
-                Some(plain @ ('<' | '>')) => out.push(plain),
-                Some(other) => out.extend(['\\', other]),
-                None => out.push('\\'),
-            },
+            '\\' => escape(&mut letters, in_class, &mut out),
+            '{' if !in_class => {
+                let Some(times) = repetition(&letters)? else {
+                    out.push_str(r"\{");
+                    continue;
+                };
+                if before > 0 {
+                    return Err(regex::Error::Syntax("invalid nested repetition operator".into()));
+                }
+                repeated = 1;
+                out.push('{');
+                out.extend(letters.by_ref().take(times));
+            }
             '[' if in_class && letters.peek() == Some(&':') => {
                 // A named class such as `[:alpha:]`, up to its own bracket.
                 out.push('[');
@@ -295,6 +308,53 @@ fn translated(pattern: &str) -> Result<String, regex::Error> {
     Ok(out)
 }
 
+/// Translates what comes behind a backslash.
+fn escape(letters: &mut Peekable<Chars<'_>>, in_class: bool, out: &mut String) {
+    match letters.next() {
+        Some('d') => out.push_str("[0-9]"),
+        Some('D') => out.push_str("[^0-9]"),
+        Some('w') => out.push_str("[0-9A-Za-z_]"),
+        Some('W') => out.push_str("[^0-9A-Za-z_]"),
+        Some('s') => out.push_str(r"[\t\n\f\r ]"),
+        Some('S') => out.push_str(r"[^\t\n\f\r ]"),
+        Some('b') if !in_class => out.push_str(r"(?-u:\b)"),
+        Some(plain @ ('<' | '>')) => out.push(plain),
+        Some(named @ ('p' | 'P' | 'x')) => {
+            out.extend(['\\', named]);
+            // The braces of `\p{Greek}` and `\x{1F600}` repeat nothing.
+            if letters.peek() == Some(&'{') {
+                for inner in letters.by_ref() {
+                    out.push(inner);
+                    if inner == '}' {
+                        break;
+                    }
+                }
+            }
+        }
+        Some(other) => out.extend(['\\', other]),
+        None => out.push('\\'),
+    }
+}
+
+/// The letters of a repetition such as `{2,5}` behind its first brace; none if that is a letter itself.
+fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
+    let inner: String = letters.clone().take(REPETITION_LETTERS_MAX).collect();
+    let Some((inner, _)) = inner.split_once('}') else { return Ok(None) };
+    let (least, most) = inner.split_once(',').unwrap_or((inner, inner));
+    let is_number = |text: &str| {
+        text.bytes().all(|one| one.is_ascii_digit()) && (text.len() < 2 || !text.starts_with('0'))
+    };
+    if least.is_empty() || !is_number(least) || !is_number(most) {
+        return Ok(None);
+    }
+    let is_too_many =
+        |text: &str| !text.is_empty() && text.parse().is_ok_and(|times: u64| times > TIMES_MAX);
+    if is_too_many(least) || is_too_many(most) {
+        return Err(regex::Error::Syntax("invalid repeat count".into()));
+    }
+    Ok(Some(inner.len() + 1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -312,10 +372,14 @@ mod tests {
             (r"\bb\b", "a b c", true),
             (r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?)(\.[a-z]+)*$", "a-b.c", true),
             ("b", "abc", true),
+            (r"^{a}$", "{a}", true),
+            (r"^\$\{[a-z]+}{2}$", "${a}}", true),
+            (r"^x{,5}{$", "x{,5}{", true),
+            (r"^\p{Greek}{2}\x{61}$", "αβa", true),
         ] {
             assert_eq!(Pattern::new(pattern).matches(text), wanted, "{pattern} on {text}");
         }
-        for wrong in ["(?=a)", "a++", "a**", "a+??"] {
+        for wrong in ["(?=a)", "a++", "a**", "a+??", "a{1001}", "a{2}{3}", "a*{2}"] {
             assert!(compile(wrong).is_err(), "{wrong}");
         }
     }

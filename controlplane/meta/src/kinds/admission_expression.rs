@@ -35,8 +35,7 @@ pub(crate) fn match_conditions(path: &str, owner: &Value, has_params: bool) -> V
     if all.len() > CONDITIONS_MAX {
         errors.push(check::too_many(path, all.len(), CONDITIONS_MAX));
     }
-    let environment =
-        Sight { params: has_params, authorizer: true, patches: false }.environment(&[]);
+    let environment = Sight { params: has_params, authorizer: true }.environment();
     let names = Repeats::by(all, "name");
     for (index, condition) in all.iter().enumerate() {
         let at = |field: &str| format!("{path}[{index}].{field}");

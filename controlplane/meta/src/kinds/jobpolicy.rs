@@ -3,10 +3,12 @@
 //! Owns: the rules of `podFailurePolicy`, `successPolicy`, `managedBy` and the limits for each index.
 //! Must not know: the rest of a Job. A newcomer's trap: most of them are for indexed jobs only.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::Look;
+use super::look::{Look, Repeats};
 use crate::field::{FieldError, Reason};
 
 const RULES_MAX: usize = 20;
@@ -119,7 +121,7 @@ fn failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
     let rules = spec.get_or_null("podFailurePolicy").list("rules");
     let pod = spec.get_or_null("template").get_or_null("spec");
     let containers = pod.list("containers").iter().chain(pod.list("initContainers"));
-    let names: Vec<&str> = containers.map(|one| one.text("name")).collect();
+    let names: BTreeSet<&str> = containers.map(|one| one.text("name")).collect();
     let mut errors = Vec::new();
     if rules.len() > RULES_MAX {
         errors.push(check::too_many(path, rules.len(), RULES_MAX));
@@ -173,7 +175,7 @@ fn pod_conditions(patterns: &[Value], path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn exit_codes(rule: &Value, path: &str, names: &[&str]) -> Vec<FieldError> {
+fn exit_codes(rule: &Value, path: &str, names: &BTreeSet<&str>) -> Vec<FieldError> {
     let operator = rule.text("operator");
     let mut errors = word(&format!("{path}.operator"), operator, &["In", "NotIn"]);
     if rule.has("containerName") && !names.contains(&rule.text("containerName")) {
@@ -189,13 +191,14 @@ fn exit_codes(rule: &Value, path: &str, names: &[&str]) -> Vec<FieldError> {
         errors.push(check::too_many(&path, values.len(), EXIT_CODES_MAX));
     }
     let codes: Vec<i64> = values.iter().filter_map(Value::as_i64).collect();
+    let repeats = Repeats::of(values, Value::as_i64);
     for (index, code) in codes.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if operator == "In" && *code == 0 {
             let detail = "must not be 0 for the In operator";
             errors.push(FieldError::invalid(path.as_str(), &0.into(), detail));
         }
-        if codes[..index].contains(code) {
+        if repeats.at(index) {
             errors.push(FieldError::duplicate(path, &(*code).into()));
         }
     }
@@ -324,6 +327,10 @@ mod tests {
                 "s.podFailurePolicy.rules[0].onExitCodes.values[1]: Invalid value: 0: must not be 0 for the In operator",
                 "s.podFailurePolicy.rules[0].onExitCodes.values: Invalid value: [2,0]: must be ordered",
             ],
+        );
+        assert_errors(
+            policy(json!({"action": "FailJob", "onExitCodes": codes(json!([1, 2, 2]))})),
+            &["s.podFailurePolicy.rules[0].onExitCodes.values[2]: Duplicate value: 2"],
         );
         assert_errors(
             policy(json!({})),

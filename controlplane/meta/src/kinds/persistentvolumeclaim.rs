@@ -1,7 +1,7 @@
 //! PersistentVolumeClaims.
 //!
-//! Owns: the rules of core/v1 PersistentVolumeClaim. Must not know: volumes. A newcomer's trap: a
-//! claim without a class may get one later, once; all else but the size asked for is fixed.
+//! Owns: the rules of core/v1 PersistentVolumeClaim, and what volumes share with it. Must not know:
+//! volumes. A claim without a class may get one later, once; all else but the size asked for is fixed.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,12 +14,18 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-const MODES: &[(&str, &str)] = &[
+/// The annotation that named the class before there was a field for it.
+pub(crate) const CLASS_NOTE: &str = "volume.beta.kubernetes.io/storage-class";
+pub(crate) const MODES_SORTED: &[&str] = &["Block", "Filesystem"];
+const ACCESS_MODES: &[(&str, &str)] = &[
     ("ReadOnlyMany", "ROX"),
     ("ReadWriteMany", "RWX"),
     ("ReadWriteOnce", "RWO"),
     ("ReadWriteOncePod", "RWOP"),
 ];
+const SIZE: &str = "spec.resources.requests.storage";
+const FIXED: &str = "spec is immutable after creation except resources.requests and \
+                     volumeAttributesClassName for bound claims";
 
 /// The rules of PersistentVolumeClaims.
 #[derive(Debug)]
@@ -33,10 +39,12 @@ impl Strategy for PersistentVolumeClaim {
 
     fn prepare_create(&self, object: &mut Value) {
         object.put("status", json!({"phase": "Pending"}));
+        align_sources(object.child("spec"), &Value::Null);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
+        align_sources(object.child("spec"), old.get_or_null("spec"));
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -49,9 +57,31 @@ impl Strategy for PersistentVolumeClaim {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
-        let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
-        errors.extend(fixed(spec, before, old.get_or_null("status").text("phase") == "Bound"));
+        errors.extend(fixed(object, old));
         errors
+    }
+
+    fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
+        status(object.get_or_null("status"))
+    }
+
+    fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut texts = Vec::new();
+        if object.get_or_null("metadata").get_or_null("annotations").has(CLASS_NOTE) {
+            texts.push(format!(
+                r#"metadata.annotations[{CLASS_NOTE}]: deprecated since v1.8; use "storageClassName" attribute instead"#
+            ));
+        }
+        for list in ["requests", "limits"] {
+            let size = &object["spec"]["resources"][list]["storage"];
+            if amount(size).is_some_and(|amount| amount.milli() % 1000 != 0) {
+                let shown = size.as_str().unwrap_or_default();
+                texts.push(format!(
+                    "spec.resources.{list}[storage]: fractional byte value {shown:?} is invalid, must be an integer"
+                ));
+            }
+        }
+        texts
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -59,10 +89,10 @@ impl Strategy for PersistentVolumeClaim {
         let going = object.get_or_null("metadata").has("deletionTimestamp");
         let volume = spec.text("volumeName");
         let (capacity, modes) = if volume.is_empty() {
-            (String::new(), String::new())
+            ("", String::new())
         } else {
-            let capacity = status.get_or_null("capacity").text("storage").to_owned();
-            (capacity, access_modes(status.list("accessModes")))
+            let capacity = status.get_or_null("capacity").text("storage");
+            (show::or(capacity, "0"), access_modes(status.list("accessModes")))
         };
         let class = spec.text("volumeAttributesClassName");
         vec![
@@ -71,7 +101,7 @@ impl Strategy for PersistentVolumeClaim {
             volume.into(),
             capacity.into(),
             modes.into(),
-            spec.text("storageClassName").into(),
+            class_of(object).into(),
             show::or(class, "<unset>").into(),
             show::age(object, now),
             show::or(spec.text("volumeMode"), "<unset>").into(),
@@ -79,31 +109,55 @@ impl Strategy for PersistentVolumeClaim {
     }
 }
 
+/// The class of a volume or claim: what the old annotation says counts first.
+pub fn class_of(object: &Value) -> &str {
+    let notes = object.get_or_null("metadata").get_or_null("annotations");
+    if notes.has(CLASS_NOTE) {
+        return notes.text(CLASS_NOTE);
+    }
+    object.get_or_null("spec").text("storageClassName")
+}
+
+/// Whether a claim names a class; the empty name is one, and means none.
+pub fn names_class(claim: &Value) -> bool {
+    claim["metadata"]["annotations"].has(CLASS_NOTE) || claim["spec"].has("storageClassName")
+}
+
 /// Access modes in short, in a fixed order.
-fn access_modes(modes: &[Value]) -> String {
+pub(crate) fn access_modes(modes: &[Value]) -> String {
     let order = ["ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod"];
-    let short = |mode: &&str| MODES.iter().find(|(long, _)| long == mode).map(|(_, short)| *short);
+    let short =
+        |mode: &&str| ACCESS_MODES.iter().find(|(long, _)| long == mode).map(|(_, short)| *short);
     let given = order.iter().filter(|mode| modes.iter().any(|one| one == **mode));
     given.filter_map(short).collect::<Vec<_>>().join(",")
+}
+
+/// Whether each access mode is one, and goes with the others.
+pub(crate) fn modes(modes: &[Value], path: &str) -> Vec<FieldError> {
+    let known: Vec<&str> = ACCESS_MODES.iter().map(|(long, _)| *long).collect();
+    let mut errors: Vec<_> = modes
+        .iter()
+        .flat_map(|mode| check::one_of(path, mode.as_str().unwrap_or(""), &known))
+        .collect();
+    let alone = "ReadWriteOncePod";
+    let others = modes.iter().filter_map(Value::as_str).filter(|one| *one != alone);
+    if modes.iter().any(|mode| mode == alone) && others.into_iter().any(|one| known.contains(&one))
+    {
+        let detail = "may not use ReadWriteOncePod with other access modes";
+        errors.push(FieldError::forbidden(path, detail));
+    }
+    errors
 }
 
 /// The spec of a claim.
 pub(crate) fn claim_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let modes = spec.list("accessModes");
     let at = format!("{path}.accessModes");
-    if modes.is_empty() {
+    if spec.list("accessModes").is_empty() {
         errors.push(FieldError::required(at.clone(), "at least 1 access mode is required"));
     }
     errors.extend(check::label_selector(&format!("{path}.selector"), spec.get_or_null("selector")));
-    let known: Vec<&str> = MODES.iter().map(|(long, _)| *long).collect();
-    for mode in modes {
-        errors.extend(check::one_of(&at, mode.as_str().unwrap_or(""), &known));
-    }
-    if modes.len() > 1 && modes.iter().any(|mode| mode == "ReadWriteOncePod") {
-        let detail = "may not use ReadWriteOncePod with other access modes";
-        errors.push(FieldError::forbidden(at, detail));
-    }
+    errors.extend(modes(spec.list("accessModes"), &at));
     let asked = spec.get_or_null("resources").get_or_null("requests").get_or_null("storage");
     let at = format!("{path}.resources[storage]");
     match amount(asked) {
@@ -113,54 +167,236 @@ pub(crate) fn claim_spec(spec: &Value, path: &str) -> Vec<FieldError> {
         }
         Some(_) => {}
     }
-    for field in ["storageClassName", "volumeAttributesClassName"] {
-        if !spec.text(field).is_empty() {
-            errors.extend(check::dns_subdomain(&format!("{path}.{field}"), spec.text(field)));
+    let class = |field: &str| match spec.text(field) {
+        "" => Vec::new(),
+        name => check::dns_subdomain(&format!("{path}.{field}"), name),
+    };
+    errors.extend(class("storageClassName"));
+    if spec.has("volumeMode") {
+        let mode = spec.text("volumeMode");
+        errors.extend(check::one_of(&format!("{path}.volumeMode"), mode, MODES_SORTED));
+    }
+    errors.extend(data_sources(spec, path));
+    errors.extend(class("volumeAttributesClassName"));
+    errors
+}
+
+// === what a claim is filled from ===
+
+/// Whether a data source is of the kinds that `dataSource` has always taken.
+fn is_old_kind(source: &Value) -> bool {
+    let is = |kind, group| source.text("kind") == kind && source.text("apiGroup") == group;
+    is("PersistentVolumeClaim", "") || is("VolumeSnapshot", "snapshot.storage.k8s.io")
+}
+
+/// Brings `dataSource` and `dataSourceRef` to the same, as far as only one of them is given. Volumes
+/// are not filled from other namespaces: that is not on by default in Kubernetes either.
+fn align_sources(spec: &mut Value, before: &Value) {
+    let (old, new) = ("dataSource", "dataSourceRef");
+    if !before.has(new) && !spec.get_or_null(new).text("namespace").is_empty() {
+        spec.drop_field(new);
+    }
+    let was_given = before.has(old) || before.has(new);
+    if !was_given && !spec.has(new) && !is_old_kind(spec.get_or_null(old)) {
+        spec.drop_field(old);
+    }
+    match (spec.has(old), spec.has(new)) {
+        (true, false) => spec.put(new, spec[old].clone()),
+        (false, true) if spec[new].text("namespace").is_empty() => {
+            let mut source = spec[new].clone();
+            source.drop_field("namespace");
+            spec.put(old, source);
+        }
+        _ => {}
+    }
+}
+
+fn data_sources(spec: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for field in ["dataSource", "dataSourceRef"] {
+        if !spec.has(field) {
+            continue;
+        }
+        let (source, at) = (spec.get_or_null(field), format!("{path}.{field}"));
+        for needed in ["name", "kind"] {
+            if source.text(needed).is_empty() {
+                errors.push(FieldError::required(format!("{at}.{needed}"), ""));
+            }
+        }
+        let (kind, group) = (source.text("kind"), source.text("apiGroup"));
+        if !group.is_empty() {
+            errors.extend(check::dns_subdomain(&format!("{at}.apiGroup"), group));
+        } else if kind != "PersistentVolumeClaim" {
+            let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+            errors.push(check::invalid(at, kind, detail));
         }
     }
-    if spec.has("volumeMode") {
-        let kinds = ["Block", "Filesystem"];
-        errors.extend(check::one_of(
-            &format!("{path}.volumeMode"),
-            spec.text("volumeMode"),
-            &kinds,
-        ));
+    let (old, new) = (spec.get_or_null("dataSource"), spec.get_or_null("dataSourceRef"));
+    if old.is_object() && new.is_object() {
+        let differs = ["name", "kind", "apiGroup"].iter().any(|one| old.text(one) != new.text(one));
+        if differs {
+            errors.push(check::invalid(
+                path,
+                &format!("{path}.dataSource"),
+                "must match dataSourceRef",
+            ));
+        }
     }
     errors
 }
 
-fn fixed(spec: &Value, before: &Value, bound: bool) -> Vec<FieldError> {
-    let mut munged = spec.clone();
-    if before.text("volumeName").is_empty() {
-        munged.copy_field("volumeName", before);
-    }
-    if !before.has("storageClassName") {
-        munged.copy_field("storageClassName", before);
-    }
+// === updates ===
+
+fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let asked = |spec: &Value| {
-        amount(spec.get_or_null("resources").get_or_null("requests").get_or_null("storage"))
-    };
-    let grown = asked(spec) != asked(before);
-    if bound {
-        munged.copy_field("resources", before);
-        munged.copy_field("volumeAttributesClassName", before);
-        if asked(spec) < asked(before) {
-            let detail = "field can not be less than status.capacity";
-            errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
-        }
-    } else if grown {
-        let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-        errors.push(FieldError::forbidden("spec", detail));
-        return errors;
+    let (spec, mut before) = (object.get_or_null("spec"), old.get_or_null("spec").clone());
+    let note = |of: &Value| of["metadata"]["annotations"].text(CLASS_NOTE).to_owned();
+    let (noted, class) = (note(old), spec.text("storageClassName"));
+    let mut new = spec.clone();
+    if before.text("volumeName").is_empty() {
+        before.copy_field("volumeName", spec);
     }
-    if !same(&munged, before) {
+    let gets_class = !before.has("storageClassName") && spec.has("storageClassName");
+    let moves_note = gets_class && !noted.is_empty() && class == noted;
+    if note(object) != noted && !(moves_note && note(object).is_empty()) {
+        let at = format!("metadata.annotations.{CLASS_NOTE}");
+        errors.push(check::invalid(at, &note(object), check::IMMUTABLE));
+    }
+    if gets_class && (noted.is_empty() || class == noted) {
+        new.drop_field("storageClassName");
+    }
+    let size = |spec: &Value| spec["resources"]["requests"]["storage"].clone();
+    if old.get_or_null("status").text("phase") == "Bound" {
+        if spec["resources"].has("requests") {
+            new["resources"]["requests"].put("storage", size(&before));
+        }
+        new.copy_field("volumeAttributesClassName", &before);
+    }
+    if !same(&new, &before) {
         let shown = |spec: &Value| golang::pretty("PersistentVolumeClaimSpec", spec);
-        let diff = golang::unified(&shown(before), &shown(&munged));
+        let diff = golang::unified(&shown(&before), &shown(&new));
+        errors.push(FieldError::forbidden("spec", &format!("{FIXED}\n{diff}")));
+    }
+    let has = amount(&old["status"]["capacity"]["storage"]);
+    let (wanted, asked) = (amount(&size(spec)), amount(&size(&before)));
+    // A claim may shrink back to what its volume has, when growing it fails.
+    if wanted < asked && has.is_some_and(|has| wanted.is_none_or(|wanted| wanted <= has)) {
+        errors.push(FieldError::forbidden(SIZE, "field can not be less than status.capacity"));
+    }
+    let (mode, was) = (spec.get_or_null("volumeMode"), before.get_or_null("volumeMode"));
+    errors.extend(check::immutable("volumeMode", mode, was));
+    let applied = old.get_or_null("status").has("currentVolumeAttributesClassName");
+    let class = "volumeAttributesClassName";
+    if applied && spec.text(class).is_empty() && before.get(class) != spec.get(class) {
+        let to = if spec.has(class) { "empty string" } else { "nil" };
         let detail = format!(
-            "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims\n{diff}"
+            "update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"
         );
-        errors.push(FieldError::forbidden("spec", &detail));
+        errors.push(FieldError::forbidden(format!("spec.{class}"), &detail));
     }
     errors
+}
+
+fn status(status: &Value) -> Vec<FieldError> {
+    const RESIZE: &[&str] = &[
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+        "NodeResizePending",
+    ];
+    let mut errors = Vec::new();
+    let at = "status.allocatedResourceStatuses";
+    for (name, value) in status.entries("allocatedResourceStatuses") {
+        errors.extend(resource(name, at));
+        if !RESIZE.contains(&value.as_str().unwrap_or_default()) {
+            let mut sorted = RESIZE.to_vec();
+            sorted.sort_unstable();
+            errors.push(FieldError::not_supported(at, &name.into(), &sorted));
+        }
+    }
+    for (list, rule) in [("capacity", false), ("allocatedResources", true)] {
+        for (name, value) in status.entries(list) {
+            if rule {
+                errors.extend(resource(name, &format!("status.{list}")));
+            }
+            if amount(value).is_none_or(|amount| amount.sign() < 0) {
+                let detail = "must be a valid resource quantity";
+                errors.push(FieldError::invalid(format!("status.{list}[{name}]"), value, detail));
+            }
+        }
+    }
+    errors
+}
+
+/// The name of something that a claim has an amount of.
+fn resource(name: &str, path: &str) -> Vec<FieldError> {
+    let errors = check::qualified_name(path, name);
+    let is_native = !name.contains('/') || name.contains("kubernetes.io/");
+    if errors.is_empty() && is_native && name != "storage" {
+        return vec![FieldError::not_supported(path, &name.into(), &["storage"])];
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(spec: Value, status: Value) -> Value {
+        let mut object = json!({"metadata": {"name": "c"}, "status": status, "spec": {
+            "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
+        for (key, value) in spec.as_object().unwrap() {
+            object["spec"][key] = value.clone();
+        }
+        PersistentVolumeClaim.default(&mut object);
+        object
+    }
+
+    #[test]
+    fn a_claim_may_grow_when_it_is_bound_and_get_a_class_and_a_volume_once() {
+        let size = |size: &str| json!({"resources": {"requests": {"storage": size}}});
+        let bound = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
+        let (pending, none) = (json!({}), json!({}));
+        let immutable = format!("spec: Forbidden: {FIXED}");
+        let small = format!("{SIZE}: Forbidden: field can not be less than status.capacity");
+        for (before, status, after, expected) in [
+            (none.clone(), &bound, size("3Gi"), vec![]),
+            (none.clone(), &bound, size("1536Mi"), vec![]),
+            (none.clone(), &bound, size("1Gi"), vec![small.as_str()]),
+            (none.clone(), &pending, size("3Gi"), vec![immutable.as_str()]),
+            (none.clone(), &pending, json!({"volumeName": "v"}), vec![]),
+            (json!({"volumeName": "v"}), &bound, json!({"volumeName": "w"}), vec![&immutable]),
+            (none.clone(), &pending, json!({"storageClassName": "a"}), vec![]),
+            (
+                json!({"storageClassName": "a"}),
+                &pending,
+                json!({"storageClassName": "b"}),
+                vec![&immutable],
+            ),
+        ] {
+            let (old, new) = (claim(before, status.clone()), claim(after.clone(), status.clone()));
+            let errors = PersistentVolumeClaim.validate_update(&new, &old);
+            let heads: Vec<_> = errors
+                .iter()
+                .map(|error| error.to_string().lines().next().unwrap_or_default().to_owned())
+                .collect();
+            assert_eq!(heads, expected, "{after}");
+        }
+    }
+
+    #[test]
+    fn both_data_sources_say_the_same() {
+        let volume = json!({"kind": "PersistentVolumeClaim", "name": "other"});
+        for (spec, expected) in [
+            (json!({"dataSource": volume}), (&volume, &volume)),
+            (json!({"dataSourceRef": volume}), (&volume, &volume)),
+            (json!({"dataSource": {"kind": "Pod", "name": "p"}}), (&Value::Null, &Value::Null)),
+        ] {
+            let mut claim = claim(spec, json!({}));
+            PersistentVolumeClaim.prepare_create(&mut claim);
+            let spec = &claim["spec"];
+            assert_eq!((&spec["dataSource"], &spec["dataSourceRef"]), expected);
+        }
+    }
 }

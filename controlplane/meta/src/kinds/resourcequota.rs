@@ -3,6 +3,8 @@
 //! Owns: the rules of core/v1 ResourceQuota. Must not know: what is used. A newcomer's trap: the
 //! table shows the status, since that is what is enforced.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -108,70 +110,103 @@ fn conflicts(scopes: &[&str]) -> usize {
     CONFLICTS.iter().filter(|pair| pair.iter().all(|one| scopes.contains(one))).count()
 }
 
+// Differs from Kubernetes: it tells all of them. Each shows all scopes, and there may be one for each scope
+// and each resource.
+/// Errors about scopes that are told of one quota.
+const ERRORS_MAX: usize = 100;
+/// The same in bytes.
+const ERROR_BYTES_MAX: usize = 256 << 10;
+
+/// Errors up to these bounds.
+#[derive(Default)]
+struct Errors {
+    all: Vec<FieldError>,
+    bytes: usize,
+}
+
+impl Errors {
+    fn add(&mut self, times: usize, make: impl Fn() -> FieldError) {
+        for _ in 0..times {
+            if self.all.len() >= ERRORS_MAX || self.bytes >= ERROR_BYTES_MAX {
+                return;
+            }
+            let error = make();
+            self.bytes += error.message.len();
+            self.all.push(error);
+        }
+    }
+}
+
+/// For each known scope, how many of the limited resources it does not fit.
+fn unfit(spec: &Value) -> BTreeMap<&'static str, usize> {
+    let hard = spec.entries("hard");
+    let count = |scope: &str| hard.iter().filter(|(name, _)| !may_limit(scope, name)).count();
+    SCOPES.iter().map(|scope| (*scope, count(scope))).collect()
+}
+
 fn scopes(spec: &Value) -> Vec<FieldError> {
     let shown = spec.get_or_null("scopes");
     let refuse = |detail: &str| FieldError::invalid("spec.scopes", shown, detail);
     let scopes: Vec<&str> = spec.list("scopes").iter().filter_map(Value::as_str).collect();
-    let mut errors = Vec::new();
+    let unfit = unfit(spec);
+    let mut errors = Errors::default();
     for scope in &scopes {
-        if !SCOPES.contains(scope) {
-            errors.push(refuse("unsupported scope"));
+        match unfit.get(scope) {
+            None => errors.add(1, || refuse("unsupported scope")),
+            Some(times) => errors.add(*times, || refuse("unsupported scope applied to resource")),
         }
-        let unfit = spec.entries("hard").into_iter().filter(|(name, _)| !may_limit(scope, name));
-        errors.extend(unfit.map(|_| refuse("unsupported scope applied to resource")));
     }
-    errors.extend((0..conflicts(&scopes)).map(|_| refuse("conflicting scopes")));
-    errors
+    errors.add(conflicts(&scopes), || refuse("conflicting scopes"));
+    errors.all
 }
 
 fn selector(spec: &Value) -> Vec<FieldError> {
     let path = "spec.scopeSelector.matchExpressions";
     let selector = spec.get_or_null("scopeSelector");
-    let mut errors = Vec::new();
+    let (unfit, as_shown) = (unfit(spec), as_go_shows(selector));
+    let mut errors = Errors::default();
     let mut scopes = Vec::new();
     for one in selector.list("matchExpressions") {
         let (scope, operator) = (one.text("scopeName"), one.text("operator"));
         let at = |field: &str| format!("{path}.{field}");
-        if !SCOPES.contains(&scope) {
-            errors.push(check::invalid(at("scopeName"), scope, "unsupported scope"));
+        match unfit.get(scope) {
+            None => errors.add(1, || check::invalid(at("scopeName"), scope, "unsupported scope")),
+            Some(times) => errors.add(*times, || {
+                let detail = "unsupported scope applied to resource";
+                FieldError::invalid_text(path, &as_shown, detail)
+            }),
         }
-        let unfit = spec.entries("hard").into_iter().filter(|(name, _)| !may_limit(scope, name));
-        errors.extend(unfit.map(|_| {
-            let detail = "unsupported scope applied to resource";
-            FieldError::invalid_text(path, &as_go_shows(selector), detail)
-        }));
         let has_values = !matches!(scope, "PriorityClass" | "VolumeAttributesClass");
         if has_values && SCOPES.contains(&scope) && operator != "Exists" {
             let detail = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
                           ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
                           ResourceQuotaScopeNotBestEffort or \
                           ResourceQuotaScopeCrossNamespacePodAffinity";
-            errors.push(check::invalid(at("operator"), operator, detail));
+            errors.add(1, || check::invalid(at("operator"), operator, detail));
         }
         match (operator, one.list("values").is_empty()) {
             ("In" | "NotIn", true) => {
                 let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for \
                               scope selector";
-                errors.push(FieldError::required(at("values"), detail));
+                errors.add(1, || FieldError::required(at("values"), detail));
             }
             ("Exists" | "DoesNotExist", false) => {
                 let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for \
                               scope selector";
-                errors.push(FieldError::invalid(at("values"), one.get_or_null("values"), detail));
+                let values = one.get_or_null("values");
+                errors.add(1, || FieldError::invalid(at("values"), values, detail));
             }
             ("In" | "NotIn" | "Exists" | "DoesNotExist", _) => {}
-            _ => errors.push(check::invalid(
-                at("operator"),
-                operator,
-                "not a valid selector operator",
-            )),
+            _ => errors.add(1, || {
+                check::invalid(at("operator"), operator, "not a valid selector operator")
+            }),
         }
         scopes.push(scope);
     }
     let shown = spec.get_or_null("scopes");
-    let conflict = |_| FieldError::invalid(path, shown, "conflicting scopes");
-    errors.extend((0..conflicts(&scopes)).map(conflict));
-    errors
+    let conflict = || FieldError::invalid(path, shown, "conflicting scopes");
+    errors.add(conflicts(&scopes), conflict);
+    errors.all
 }
 
 /// The selector under the names that Kubernetes' own types have.
@@ -218,6 +253,11 @@ mod tests {
                 r#"spec.scopes: Invalid value: ["BestEffort","NotBestEffort"]: conflicting scopes"#,
             ]
         );
+        let many = errors(json!({"hard": {"cpu": "1", "memory": "1"},
+            "scopes": vec!["BestEffort"; 50_000]}));
+        assert_eq!(many.len(), 1, "one error shows them all");
+        let many = errors(json!({"hard": {"cpu": "1"}, "scopes": vec!["BestEffort"; 500]}));
+        assert!((2..100).contains(&many.len()), "{}", many.len());
         assert_eq!(
             errors(class("In", json!([]))),
             [

@@ -3,12 +3,15 @@
 //! Owns: the rules of apps/v1 StatefulSet. Must not know: how pods get their names. A newcomer's
 //! trap: most of the spec may never change, claim templates among it.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
 use super::golang;
 use super::look::{Change, Look, bump_generation_if, same};
+use super::persistentvolumeclaim::claim_spec;
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
@@ -69,21 +72,19 @@ impl Strategy for StatefulSet {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let spec = object.get_or_null("spec");
-        let mut errors = policies(spec);
-        for field in ["replicas", "minReadySeconds"] {
-            errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
-        }
-        let start = spec.get_or_null("ordinals").get_or_null("start");
-        errors.extend(check::not_negative("spec.ordinals.start", start));
-        errors.extend(template::selector_and_template(spec, Owner::Stateful));
-        let limit = spec.get_or_null("revisionHistoryLimit");
-        errors.extend(check::not_negative("spec.revisionHistoryLimit", limit));
+        let claims = object.get_or_null("spec").list("volumeClaimTemplates").iter().enumerate();
+        let mut errors: Vec<_> = claims
+            .flat_map(|(index, claim)| {
+                let path = format!("spec.volumeClaimTemplates[{index}].spec");
+                claim_spec(claim.get_or_null("spec"), &path)
+            })
+            .collect();
+        errors.extend(all_but_claims(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = self.validate_create(object);
+        let mut errors = all_but_claims(object);
         let closed = |one: &Value| {
             let mut spec = one.get_or_null("spec").clone();
             for field in OPEN_FIELDS {
@@ -137,6 +138,42 @@ impl Strategy for StatefulSet {
             images.into(),
         ]
     }
+}
+
+/// What is wrong with a set; its claim templates are only checked when it is made, as they never change.
+fn all_but_claims(object: &Value) -> Vec<FieldError> {
+    let spec = object.get_or_null("spec");
+    let mut errors = policies(spec);
+    for field in ["replicas", "minReadySeconds"] {
+        errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
+    }
+    let start = spec.get_or_null("ordinals").get_or_null("start");
+    errors.extend(check::not_negative("spec.ordinals.start", start));
+    errors.extend(template::selector_and_template(&with_volumes(spec), Owner::Stateful));
+    let limit = spec.get_or_null("revisionHistoryLimit");
+    errors.extend(check::not_negative("spec.revisionHistoryLimit", limit));
+    errors
+}
+
+/// The spec as its pods have it: the claims are volumes, too, in place of those of the same names.
+fn with_volumes(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    let claims = spec.list("volumeClaimTemplates").to_vec();
+    let name = |claim: &Value| claim.get_or_null("metadata").text("name").to_owned();
+    let names: Vec<_> = claims.iter().map(name).collect();
+    let pod = spec.child("template").child("spec");
+    pod.drop_field("hostname");
+    pod.drop_field("subdomain");
+    let known: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+    let others = pod.list("volumes").iter().filter(|one| !known.contains(one.text("name")));
+    let own = names
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let volumes: Vec<_> = own.chain(others.cloned()).collect();
+    if !names.is_empty() {
+        pod.put("volumes", volumes);
+    }
+    spec
 }
 
 fn policies(spec: &Value) -> Vec<FieldError> {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{Change, Look};
+use super::look::{Change, Look, Repeats};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -26,19 +26,13 @@ impl Strategy for StorageClass {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        match object.text("provisioner") {
-            "" => errors.push(FieldError::required("provisioner", "")),
-            name => {
-                let texts = crate::name::label_key(&name.to_lowercase());
-                errors.extend(check::texts("provisioner", name, texts));
-            }
-        }
+        let mut errors = provisioner(object.text("provisioner"), "provisioner");
         errors.extend(parameters(object));
         let policy = object.text("reclaimPolicy");
         errors.extend(check::one_of("reclaimPolicy", policy, &["Delete", "Retain"]));
         let modes = ["Immediate", "WaitForFirstConsumer"];
         errors.extend(check::one_of("volumeBindingMode", object.text("volumeBindingMode"), &modes));
+        errors.extend(topologies(object.list("allowedTopologies")));
         errors
     }
 
@@ -53,9 +47,7 @@ impl Strategy for StorageClass {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let metadata = object.get_or_null("metadata");
-        let notes = metadata.get_or_null("annotations");
-        let default = notes.text("storageclass.kubernetes.io/is-default-class") == "true";
-        let mark = if default { " (default)" } else { "" };
+        let mark = if is_default(object) { " (default)" } else { "" };
         vec![
             format!("{}{mark}", metadata.text("name")).into(),
             object.text("provisioner").into(),
@@ -67,7 +59,53 @@ impl Strategy for StorageClass {
     }
 }
 
-fn parameters(object: &Value) -> Vec<FieldError> {
+/// Whether claims that name no class get this one.
+pub fn is_default(object: &Value) -> bool {
+    let notes = object.get_or_null("metadata").get_or_null("annotations");
+    ["storageclass.kubernetes.io", "storageclass.beta.kubernetes.io"]
+        .iter()
+        .any(|domain| notes.text(&format!("{domain}/is-default-class")) == "true")
+}
+
+fn topologies(terms: &[Value]) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (index, term) in terms.iter().enumerate() {
+        let path = format!("allowedTopologies[{index}].matchLabelExpressions");
+        let rules = term.list("matchLabelExpressions");
+        let repeats = Repeats::by(rules, "key");
+        for (index, rule) in rules.iter().enumerate() {
+            let (path, values) = (format!("{path}[{index}]"), rule.list("values"));
+            if values.is_empty() {
+                errors.push(FieldError::required(format!("{path}.values"), ""));
+            }
+            let again = Repeats::of(values, ToString::to_string);
+            for (index, value) in values.iter().enumerate().filter(|(index, _)| again.at(*index)) {
+                errors.push(FieldError::duplicate(format!("{path}.values[{index}]"), value));
+            }
+            errors.extend(check::qualified_name(&format!("{path}.key"), rule.text("key")));
+            if repeats.at(index) {
+                errors.push(FieldError::duplicate(format!("{path}.key"), rule.get_or_null("key")));
+            }
+        }
+    }
+    let same = Repeats::of(terms, ToString::to_string);
+    for (index, _) in terms.iter().enumerate().filter(|(index, _)| same.at(*index)) {
+        let path = format!("allowedTopologies[{index}].matchLabelExpressions");
+        errors.push(FieldError::duplicate(path, &"".into()));
+    }
+    errors
+}
+
+/// The name of who makes or changes volumes.
+pub(crate) fn provisioner(name: &str, path: &str) -> Vec<FieldError> {
+    if name.is_empty() {
+        return vec![FieldError::required(path, "")];
+    }
+    check::texts(path, name, crate::name::label_key(&name.to_lowercase()))
+}
+
+/// What a driver is told.
+pub(crate) fn parameters(object: &Value) -> Vec<FieldError> {
     let all = object.entries("parameters");
     if all.len() > PARAMETERS_MAX {
         return vec![check::too_long("parameters", PARAMETERS_MAX)];

@@ -3,6 +3,8 @@
 //! Owns: headers, types and priorities, as `kubectl get` asks for them. Must not know: the cells
 //! (each kind's `row`). A newcomer's trap: the order here and the order of the cells must agree.
 
+pub(crate) mod storage;
+
 use crate::kind::Column;
 
 const NAME_HELP: &str = "Name must be unique within a namespace. Is required when creating resources, although some resources may allow a client to request the generation of an appropriate name automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names";
@@ -12,7 +14,7 @@ pub(crate) const NAME: Column =
     Column { name: "Name", kind: "string", format: "name", priority: 0, description: NAME_HELP };
 pub(crate) const AGE: Column = text("Age", AGE_HELP);
 
-const fn text(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn text(name: &'static str, description: &'static str) -> Column {
     Column { name, kind: "string", format: "", priority: 0, description }
 }
 
@@ -309,6 +311,28 @@ pub(crate) const REPLICATION_CONTROLLER: &[Column] = &[
     wide("Selector", "Selector is a label query over pods that should match the Replicas count."),
 ];
 
+/// The columns of what is measured, named as metrics-server names them.
+pub(crate) const USAGE: &[Column] = &[
+    NAME,
+    measured("cpu", "quantity"),
+    measured("memory", "quantity"),
+    measured("Window", "duration"),
+];
+
+const fn measured(name: &'static str, format: &'static str) -> Column {
+    Column { name, kind: "string", format, priority: 0, description: "" }
+}
+
+pub(crate) const HORIZONTAL_POD_AUTOSCALER: &[Column] = &[
+    NAME,
+    text("Reference", "What is scaled."),
+    text("Targets", "What is measured, and what is aimed at."),
+    text("MinPods", "The least number of replicas."),
+    text("MaxPods", "The greatest number of replicas."),
+    text("Replicas", "How many replicas there are."),
+    AGE,
+];
+
 pub(crate) const ROLE: &[Column] = &[
     NAME,
     date(
@@ -327,24 +351,6 @@ pub(crate) const ROLE_BINDING: &[Column] = &[
     wide("Users", "Users in the roleBinding"),
     wide("Groups", "Groups in the roleBinding"),
     wide("ServiceAccounts", "ServiceAccounts in the roleBinding"),
-];
-
-pub(crate) const STORAGE_CLASS: &[Column] = &[
-    NAME,
-    text("Provisioner", "provisioner indicates the type of the provisioner."),
-    text(
-        "ReclaimPolicy",
-        "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this storage class.",
-    ),
-    text(
-        "VolumeBindingMode",
-        "volumeBindingMode indicates how PersistentVolumeClaims should be provisioned and bound.",
-    ),
-    text(
-        "AllowVolumeExpansion",
-        "allowVolumeExpansion shows whether the storage class allow volume expand.",
-    ),
-    AGE,
 ];
 
 pub(crate) const RESOURCE_QUOTA: &[Column] = &[
@@ -386,27 +392,6 @@ pub(crate) const POD_DISRUPTION_BUDGET: &[Column] = &[
     number("Allowed Disruptions", "Calculated number of pods that may be disrupted at this time."),
     AGE,
 ];
-pub(crate) const PERSISTENT_VOLUME_CLAIM: &[Column] = &[
-    NAME,
-    text("Status", "phase represents the current phase of PersistentVolumeClaim."),
-    text(
-        "Volume",
-        "volumeName is the binding reference to the PersistentVolume backing this claim.",
-    ),
-    text("Capacity", "capacity represents the actual resources of the underlying volume."),
-    text(
-        "Access Modes",
-        "accessModes contains the actual access modes the volume backing the PVC has.",
-    ),
-    text("StorageClass", "storageClassName is the name of the StorageClass required by the claim."),
-    text(
-        "VolumeAttributesClass",
-        "volumeAttributesClassName may be used to set the VolumeAttributesClass used by this claim.",
-    ),
-    AGE,
-    wide("VolumeMode", "volumeMode defines what type of volume is required by the claim."),
-];
-
 pub(crate) const NETWORK_POLICY: &[Column] = &[
     NAME,
     text(

@@ -76,13 +76,16 @@ impl Definitions {
         }
         object["type"] = "object".into();
         object["x-kubernetes-group-version-kind"] = json!([served.gvk()]);
-        for (field, value) in [
+        for (field, mut value) in [
             ("apiVersion", json!({ "type": "string" })),
             ("kind", json!({ "type": "string" })),
             ("metadata", self.meta("ObjectMeta")),
         ] {
             if object.get("properties").is_none() {
                 object["properties"] = json!({});
+            }
+            if let Some(text) = descriptions::of_field("", field) {
+                value["description"] = text.into();
             }
             object["properties"][field] = value;
         }

@@ -4,6 +4,7 @@
 //! clients use them to find merge keys and to see whether a server checks fields, so the markers and
 //! the parameters matter more than the prose, of which there is little.
 
+mod connect;
 mod definitions;
 mod descriptions;
 mod gnostic;

@@ -6,6 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::connect;
 use super::definitions::Definitions;
 use super::{Definition, Served, ServedSubresource, Style};
 
@@ -65,6 +66,10 @@ pub(super) fn add(paths: &mut Map<String, Value>, served: &Served, definitions: 
     }
     for one in &served.subresources {
         let path = format!("{collection}/{{name}}/{}", one.name);
+        if connect::is_connection(one) {
+            connect::add(paths, served, one, &path, writer.definitions.style);
+            continue;
+        }
         writer.subresource = Some(one);
         writer.object = writer.body_of(one);
         writer.put(paths, &path, &["get", "create", "update", "patch", "delete"], "");
@@ -92,7 +97,7 @@ impl Writer<'_, '_> {
             };
         }
         match crate::schema::type_of_kind(group, version, kind) {
-            Some(found) if !kind.ends_with("Options") => self.definitions.known(found),
+            Some(found) => self.definitions.known(found),
             _ => json!({ "type": "string" }),
         }
     }
@@ -160,14 +165,7 @@ impl Writer<'_, '_> {
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": self.gvk(),
         });
-        let query: Vec<_> = match verb {
-            "list" => LIST.to_vec(),
-            "create" | "update" => WRITE.to_vec(),
-            "patch" => WRITE.iter().copied().chain([("force", "boolean")]).collect(),
-            "delete" => DELETE.to_vec(),
-            "deletecollection" => DELETE.iter().chain(&LIST[1..9]).copied().collect(),
-            _ => Vec::new(),
-        };
+        let query = query_of(verb);
         let parameters = query.iter().map(|(name, kind)| self.parameter(name, kind, "query"));
         let mut parameters: Vec<Value> = parameters.collect();
         let body = match verb {
@@ -265,7 +263,7 @@ fn camel(group: &str) -> String {
     group.split(['.', '-']).map(capitalized).collect()
 }
 
-fn capitalized(text: &str) -> String {
+pub(super) fn capitalized(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map_or(String::new(), |first| first.to_uppercase().chain(chars).collect())
 }
@@ -273,4 +271,16 @@ fn capitalized(text: &str) -> String {
 fn lowered(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map_or(String::new(), |first| first.to_lowercase().chain(chars).collect())
+}
+
+/// The query parameters of an operation, with their types.
+fn query_of(verb: &str) -> Vec<(&'static str, &'static str)> {
+    match verb {
+        "list" => LIST.to_vec(),
+        "create" | "update" => WRITE.to_vec(),
+        "patch" => WRITE.iter().copied().chain([("force", "boolean")]).collect(),
+        "delete" => DELETE.to_vec(),
+        "deletecollection" => DELETE.iter().chain(&LIST[1..9]).copied().collect(),
+        _ => Vec::new(),
+    }
 }

@@ -55,6 +55,20 @@ fn patch_says_that_fields_are_checked() {
 }
 
 #[test]
+fn connections_have_the_names_of_kubernetes() {
+    let pods = "/api/v1/namespaces/{namespace}/pods/{name}";
+    for document in [v2_document(&served("", "v1")), v3_document(&served("", "v1"))] {
+        for (path, method, want) in [
+            (format!("{pods}/exec"), "get", "connectCoreV1GetNamespacedPodExec"),
+            (format!("{pods}/proxy/{{path}}"), "put", "connectCoreV1PutNamespacedPodProxyWithPath"),
+            ("/api/v1/nodes/{name}/proxy".into(), "head", "connectCoreV1HeadNodeProxy"),
+        ] {
+            assert_eq!(document["paths"][&path][method]["operationId"], want);
+        }
+    }
+}
+
+#[test]
 fn merge_keys_and_kinds_are_marked() {
     let v3 = v3_document(&served("", "v1"));
     let schemas = &v3["components"]["schemas"];

@@ -21,8 +21,7 @@ pub struct Conditions(Vec<Expression>);
 impl Conditions {
     /// Those in the field `matchConditions`. Only a policy with parameters has the variable `params`.
     pub fn new(source: &Json, has_params: bool) -> Self {
-        let environment =
-            Sight { params: has_params, authorizer: true, patches: false }.environment(&[]);
+        let environment = Sight { params: has_params, authorizer: true }.environment();
         let all = source.list("matchConditions").iter();
         let all =
             all.map(|one| Expression::new(one.text("expression"), &environment, &[Type::Bool]));
@@ -40,7 +39,7 @@ impl Conditions {
         // As in Kubernetes, they do not see the namespace.
         let subject = Subject { namespace: &Json::Null, ..subject.clone() };
         let failed = |why: String| if fails_open { Ok(false) } else { Err(why) };
-        let mut run = Run::new(&subject, &[], BUDGET);
+        let mut run = Run::new(&subject, None, BUDGET);
         let (mut errors, mut holds) = (Vec::new(), true);
         for condition in &self.0 {
             match run.evaluate(condition) {

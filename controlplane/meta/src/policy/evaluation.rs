@@ -4,12 +4,13 @@
 //! is evaluated when it is first named, and once.
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::sight::compile;
+use super::sight::{compile, simple};
 use crate::cel::{
     Access, Authorizer, CALL_MAX, Environment, Fault, Key, Map, Meter, Outcome, Program, Question,
     Scope, Type, Value,
@@ -50,16 +51,38 @@ pub(super) struct Expression {
 
 impl Expression {
     pub(super) fn new(source: &str, environment: &Environment, wanted: &[Type]) -> Self {
-        let program = compile(source, environment, wanted).map_err(Into::into);
+        let mut program = compile(source, environment, wanted).map_err(Into::into);
+        if let Ok(program) = &mut program {
+            program.forget_result(simple(program.result()));
+        }
         Self { source: source.to_owned(), program }
+    }
+
+    /// The type of its values, as far as others may build on it.
+    pub(super) fn result(&self) -> Type {
+        self.program.as_ref().map_or(Type::Dyn, |program| program.result().clone())
     }
 }
 
-/// A variable that a policy defines.
+/// The variables that a policy defines.
 #[derive(Debug)]
-pub(super) struct Variable {
-    pub(super) name: String,
-    pub(super) expression: Expression,
+pub(super) struct Variables {
+    all: Vec<(Arc<str>, Expression)>,
+    /// Of several with one name the last one counts.
+    places: HashMap<Arc<str>, usize>,
+    /// Each name with nothing, for those who only ask whether there is one.
+    names: Value<'static>,
+}
+
+impl Variables {
+    pub(super) fn new(all: Vec<(Arc<str>, Expression)>) -> Self {
+        let places = all.iter().enumerate().map(|(at, (name, _))| (name.clone(), at)).collect();
+        let entry = |(name, _): &(Arc<str>, Expression)| {
+            (Key::Text(name.clone()), (Value::from(name.to_string()), Value::Null))
+        };
+        let names: BTreeMap<_, _> = all.iter().map(entry).collect();
+        Self { all, places, names: Value::Map(Map::Made(Arc::new(names))) }
+    }
 }
 
 /// The budget is spent.
@@ -68,7 +91,7 @@ pub(super) struct Spent;
 /// One round of expressions.
 pub(super) struct Run<'a, 's> {
     subject: &'s Subject<'a>,
-    variables: &'s [Variable],
+    variables: Option<&'s Variables>,
     known: RefCell<Vec<Option<Outcome<'a>>>>,
     /// What variables have cost during the present expression.
     cost: Cell<u64>,
@@ -78,8 +101,12 @@ pub(super) struct Run<'a, 's> {
 }
 
 impl<'a, 's> Run<'a, 's> {
-    pub(super) fn new(subject: &'s Subject<'a>, variables: &'s [Variable], budget: u64) -> Self {
-        let known = RefCell::new(variables.iter().map(|_| None).collect());
+    pub(super) fn new(
+        subject: &'s Subject<'a>,
+        variables: Option<&'s Variables>,
+        budget: u64,
+    ) -> Self {
+        let known = RefCell::new(vec![None; variables.map_or(0, |variables| variables.all.len())]);
         Self { subject, variables, known, cost: Cell::default(), depth: Cell::default(), budget }
     }
 
@@ -105,17 +132,9 @@ impl<'a, 's> Run<'a, 's> {
         Ok(outcome.map_err(failed))
     }
 
-    /// All variables, for those who only ask whether there is one.
-    fn names(&self) -> Value<'a> {
-        let entry = |one: &Variable| {
-            let name = one.name.as_str();
-            (Key::Text(name.into()), (Value::from(name.to_owned()), Value::Null))
-        };
-        Value::Map(Map::Made(Arc::new(self.variables.iter().map(entry).collect())))
-    }
-
     fn composed(&self, name: &str, meter: &mut Meter) -> Option<Outcome<'a>> {
-        let at = self.variables.iter().rposition(|one| one.name == name)?;
+        let variables = self.variables?;
+        let at = *variables.places.get(name)?;
         if let Err(why) = meter.charge(1) {
             return Some(Err(why));
         }
@@ -124,18 +143,18 @@ impl<'a, 's> Run<'a, 's> {
             // One that names itself finds this.
             let open = Fault::Failed(format!("no such key: {name}").into());
             self.known.borrow_mut()[at] = Some(Err(open));
-            let outcome = self.compose(&self.variables[at]);
+            let (name, expression) = &variables.all[at];
+            let outcome = self.compose(name, expression);
             self.known.borrow_mut()[at] = Some(outcome.clone());
             outcome
         }))
     }
 
-    fn compose(&self, variable: &Variable) -> Outcome<'a> {
+    fn compose(&self, name: &str, expression: &Expression) -> Outcome<'a> {
         let failed = |how: &str, why: &dyn Display| {
-            let name = &variable.name;
             Fault::Failed(format!("composited variable {name:?} fails to {how}: {why}").into())
         };
-        let program = variable.expression.program.as_ref().map_err(|why| failed("compile", why))?;
+        let program = expression.program.as_ref().map_err(|why| failed("compile", why))?;
         // Differs from Kubernetes: each variable that names another one is evaluated inside of it, and
         // the stack is not endless.
         let above = self.depth.get();
@@ -161,7 +180,7 @@ impl<'a> Scope<'a> for Run<'a, '_> {
             "params" => Value::plain(subject.params),
             "request" => Value::plain(subject.request),
             "namespaceObject" => Value::plain(subject.namespace),
-            "variables" => self.names(),
+            "variables" => self.variables?.names.clone(),
             "authorizer" => Access::authorizer(subject.authorizer),
             "authorizer.requestResource" => {
                 Access::resource(subject.authorizer, subject.resource.clone())

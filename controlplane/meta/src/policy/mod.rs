@@ -17,6 +17,6 @@ pub use conditions::Conditions;
 pub use evaluation::Subject;
 pub(crate) use mutating::wanted;
 pub use mutating::{Change, MutatingPolicy};
-pub(crate) use sight::{Sight, Wrong, compile, simple};
+pub(crate) use sight::{Sight, Wrong, add_variable, compile, simple};
 pub use typecheck::{Warning, type_warnings};
 pub use validating::{Refusal, ValidatingPolicy, Verdict};

@@ -5,7 +5,7 @@
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variable};
+use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
 use super::sight::Sight;
 use super::validating::{BUDGET, variables};
 use crate::cel::{Object, Type};
@@ -16,7 +16,7 @@ use crate::kinds::look::Look as _;
 pub struct MutatingPolicy {
     fails_open: bool,
     conditions: Conditions,
-    variables: Vec<Variable>,
+    variables: Variables,
     mutations: Vec<Mutation>,
 }
 
@@ -43,9 +43,9 @@ pub(crate) fn wanted(is_patch: bool) -> Type {
 impl MutatingPolicy {
     /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true, patches: false };
-        let (variables, types) = variables(spec, sight);
-        let environment = Sight { patches: true, ..sight }.environment(&types);
+        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, sight);
+        let environment = environment.with_patches();
         let mutation = |one: &Json| {
             let is_patch = one.text("patchType") == "JSONPatch";
             let field = if is_patch { "jsonPatch" } else { "applyConfiguration" };
@@ -77,7 +77,7 @@ impl MutatingPolicy {
             return Err("there is no such mutation".into());
         };
         let program = expression.program.as_ref().map_err(Clone::clone)?;
-        let mut run = Run::new(subject, &self.variables, BUDGET);
+        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
         let value = match run.evaluate(expression) {
             Ok(value) => value?,
             Err(Spent) => return Err(SPENT.into()),

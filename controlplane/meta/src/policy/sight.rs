@@ -12,8 +12,6 @@ use crate::cel::{Environment, Object, Program, Refusal, Type};
 pub(crate) struct Sight {
     pub(crate) params: bool,
     pub(crate) authorizer: bool,
-    /// Whether patches and objects may be made.
-    pub(crate) patches: bool,
 }
 
 /// Why an expression is not taken.
@@ -106,8 +104,8 @@ static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
 });
 
 impl Sight {
-    /// The environment with the variables of the policy, each with its type.
-    pub(crate) fn environment(self, variables: &[(&str, Type)]) -> Environment {
+    /// What expressions may name that know no variables of a policy.
+    pub(crate) fn environment(self) -> Environment {
         let mut environment = Environment::default()
             .with("object", Type::Dyn)
             .with("oldObject", Type::Dyn)
@@ -122,17 +120,13 @@ impl Sight {
                 .with("authorizer", of("kubernetes.authorization.Authorizer"))
                 .with("authorizer.requestResource", of("kubernetes.authorization.ResourceCheck"));
         }
-        if self.patches {
-            environment = environment.with_patches();
-        }
-        if !variables.is_empty() {
-            let all = Object::known("kubernetes.variables", variables);
-            environment = environment.with("variables", all);
-        }
-        variables.iter().fold(environment, |environment, (name, ty)| {
-            environment.with(&format!("variables.{name}"), ty.clone())
-        })
+        environment
     }
+}
+
+/// Lets expressions name a variable of the policy.
+pub(crate) fn add_variable(environment: &mut Environment, name: &str, ty: Type) {
+    environment.add_field("variables", name, ty);
 }
 
 /// The type of a variable whose expression has this one: what is special is taken for anything.

@@ -47,6 +47,7 @@ fn expressions_see_all_of_the_request() {
         "request.userInfo.username.startsWith('a') && !has(request.namespace)",
         "int(params.data.most) == 5 && variables.most == 5 && variables.twice == 10",
         "has(variables.most) && [1, 2].all(x, x < variables.most)",
+        "variables.?most.orValue(0) == 5 && variables.?twice.hasValue()",
         "authorizer.requestResource.check('get').allowed()",
         "!authorizer.group('apps').resource('deployments').check('delete').allowed()",
     ] {
@@ -55,6 +56,22 @@ fn expressions_see_all_of_the_request() {
                 {"name": "twice", "expression": "variables.most * 2"}]});
         assert_eq!(messages(&spec), [""; 0], "{expression}");
     }
+}
+
+#[test]
+fn many_variables_may_build_on_each_other() {
+    let many = 5_000;
+    let variable = |number: usize| {
+        let expression = match number {
+            0 => "1".to_owned(),
+            _ => format!("has(variables.v{0}) ? {number} : 0", number - 1),
+        };
+        json!({"name": format!("v{number}"), "expression": expression})
+    };
+    let last = format!("variables.v{0} == {0}", many - 1);
+    let spec = json!({"validations": [{"expression": last}],
+        "variables": (0..many).map(variable).collect::<Vec<_>>()});
+    assert_eq!(messages(&spec), [""; 0]);
 }
 
 #[test]

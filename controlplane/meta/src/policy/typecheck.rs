@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::sight::{self, Sight, simple};
-use crate::cel::{Shape, Type};
+use super::sight::{self, Sight, add_variable, simple};
+use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
 use crate::kind;
 use crate::kinds::look::Look as _;
@@ -41,12 +41,15 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
         let place = (group.to_owned(), version.to_owned(), params.text("kind").to_owned());
         type_of(&place, definitions).unwrap_or(Type::Dyn)
     });
+    let kinds = kinds.into_iter();
+    let kinds: Vec<(String, Environment)> =
+        kinds.map(|(name, ty)| (name, environment(spec, &ty, params.as_ref()))).collect();
     let mut warnings = Vec::new();
     for (index, validation) in spec.list("validations").iter().enumerate() {
         for field in ["expression", "messageExpression"] {
             let source = validation.text(field);
-            let wrong = kinds.iter().filter(|_| !source.is_empty()).filter_map(|(name, ty)| {
-                let why = objection(spec, source, ty, params.as_ref())?;
+            let wrong = kinds.iter().filter(|_| !source.is_empty()).filter_map(|(name, known)| {
+                let why = sight::type_of(source, known).err()?;
                 Some(format!("{name}: {why}\n"))
             });
             let wrong: Vec<String> = wrong.collect();
@@ -59,23 +62,20 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     warnings
 }
 
-/// What is wrong with an expression if objects are of this type.
-fn objection(spec: &Json, source: &str, object: &Type, params: Option<&Type>) -> Option<String> {
-    let sight = Sight { params: params.is_some(), authorizer: true, patches: false };
-    let environment = |variables: &[(&str, Type)]| {
-        let known = sight.environment(variables);
-        let known = known.with("object", object.clone()).with("oldObject", object.clone());
-        match params {
-            Some(params) => known.with("params", params.clone()),
-            None => known,
-        }
-    };
-    let mut variables: Vec<(&str, Type)> = Vec::new();
-    for one in spec.list("variables") {
-        let found = sight::type_of(one.text("expression"), &environment(&variables));
-        variables.push((one.text("name"), found.map_or(Type::Dyn, |ty| simple(&ty))));
+/// What expressions may name if objects are of this type.
+fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment {
+    let sight = Sight { params: params.is_some(), authorizer: true };
+    let known = sight.environment();
+    let mut known = known.with("object", object.clone()).with("oldObject", object.clone());
+    if let Some(params) = params {
+        known = known.with("params", params.clone());
     }
-    sight::type_of(source, &environment(&variables)).err()
+    for one in spec.list("variables") {
+        let found = sight::type_of(one.text("expression"), &known);
+        let ty = found.map_or(Type::Dyn, |ty| simple(&ty));
+        add_variable(&mut known, one.text("name"), ty);
+    }
+    known
 }
 
 /// The kinds that the rules of a policy name, those with wildcards apart.

@@ -6,9 +6,9 @@
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variable};
-use super::sight::{Sight, simple};
-use crate::cel::{Type, Value};
+use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
+use super::sight::{Sight, add_variable};
+use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 
 /// What the expressions of a policy may cost for each binding and parameter.
@@ -21,7 +21,7 @@ const MESSAGE_MAX: usize = 5 * 1024;
 pub struct ValidatingPolicy {
     fails_open: bool,
     conditions: Conditions,
-    variables: Vec<Variable>,
+    variables: Variables,
     validations: Vec<Validation>,
     annotations: Vec<(String, Expression)>,
 }
@@ -56,25 +56,24 @@ pub struct Refusal {
     pub reason: String,
 }
 
-/// The variables of a policy. Each may name those before it.
-pub(super) fn variables(spec: &Json, sight: Sight) -> (Vec<Variable>, Vec<(&str, Type)>) {
-    let (mut variables, mut types) = (Vec::new(), Vec::new());
+/// The variables of a policy, and what expressions may name that know them. Each may name those before
+/// it.
+pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
+    let (mut all, mut environment) = (Vec::new(), sight.environment());
     for one in spec.list("variables") {
-        let expression = Expression::new(one.text("expression"), &sight.environment(&types), &[]);
-        let ty = expression.program.as_ref().map_or(Type::Dyn, |program| simple(program.result()));
-        types.push((one.text("name"), ty));
-        variables.push(Variable { name: one.text("name").to_owned(), expression });
+        let expression = Expression::new(one.text("expression"), &environment, &[]);
+        add_variable(&mut environment, one.text("name"), expression.result());
+        all.push((one.text("name").into(), expression));
     }
-    (variables, types)
+    (Variables::new(all), environment)
 }
 
 impl ValidatingPolicy {
     /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true, patches: false };
-        let (variables, types) = variables(spec, sight);
-        let environment = sight.environment(&types);
-        let for_messages = Sight { authorizer: false, ..sight }.environment(&types);
+        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, sight);
+        let for_messages = environment.clone().without("authorizer");
         let validation = |one: &Json| Validation {
             expression: Expression::new(one.text("expression"), &environment, &[Type::Bool]),
             message: one.text("message").trim().to_owned(),
@@ -120,7 +119,7 @@ impl ValidatingPolicy {
     }
 
     fn refusals(&self, subject: &Subject<'_>) -> Result<Vec<Refusal>, Spent> {
-        let mut run = Run::new(subject, &self.variables, BUDGET);
+        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
         let mut failed = Vec::new();
         for (index, validation) in self.validations.iter().enumerate() {
             match run.evaluate(&validation.expression)? {
@@ -130,7 +129,7 @@ impl ValidatingPolicy {
             }
         }
         // Messages have variables of their own and what the validations have left.
-        let mut run = Run::new(subject, &self.variables, run.left());
+        let mut run = Run::new(subject, Some(&self.variables), run.left());
         let mut refusals = Vec::new();
         for (index, validation, error) in failed {
             let (message, reason) = match error {
@@ -143,7 +142,7 @@ impl ValidatingPolicy {
     }
 
     fn annotate(&self, subject: &Subject<'_>, verdict: &mut Verdict) -> Result<(), Spent> {
-        let mut run = Run::new(subject, &self.variables, BUDGET);
+        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
         for (key, expression) in &self.annotations {
             match run.evaluate(expression)? {
                 Ok(Value::Text(text)) if !text.trim().is_empty() => {

@@ -187,10 +187,15 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
 }
 
 fn of_service(spec: &Value) -> Amounts {
-    let ports = Quantity::from_units(spec.list("ports").len() as i64, Format::Decimal);
+    let ports = spec.list("ports");
+    let count = |number: usize| Quantity::from_units(number as i64, Format::Decimal);
     let (node_ports, balancers) = match spec.text("type") {
-        "NodePort" => (ports, Quantity::ZERO),
-        "LoadBalancer" => (ports, one()),
+        "NodePort" => (count(ports.len()), Quantity::ZERO),
+        // Only those that are asked for by number.
+        "LoadBalancer" if spec.get("allocateLoadBalancerNodePorts") == Some(&false.into()) => {
+            (count(ports.iter().filter(|port| port.int("nodePort") != 0).count()), one())
+        }
+        "LoadBalancer" => (count(ports.len()), one()),
         _ => (Quantity::ZERO, Quantity::ZERO),
     };
     let all = [

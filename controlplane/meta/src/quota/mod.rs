@@ -247,6 +247,10 @@ mod tests {
         assert!(refused.contains("requested: services.loadbalancers=1,"), "{refused}");
         assert_eq!(admit(&mut all, &service("NodePort", 1), Some(&old)), Ok(true));
         assert_eq!(to_map(&all[0].used)["services.nodeports"], "1");
+        let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
+            "ports": [{"port": 1, "nodePort": 30_001}, {"port": 2}]});
+        let some = Charge::of("", "services", &json!({"spec": spec}), jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(to_map(&some.usage)["services.nodeports"], "1", "one is asked for");
     }
 
     #[test]

@@ -10,15 +10,19 @@ pub mod node_ports;
 pub mod node_resources_balanced;
 pub mod node_resources_fit;
 pub mod node_unschedulable;
+pub mod node_volume_limits;
 pub mod pod_topology_spread;
 pub mod taint_toleration;
+pub mod volume_binding;
+pub mod volume_restrictions;
+pub mod volume_zone;
 
 use crate::framework::{PrepareFilter, PrepareScore};
 
 /// The filters of kube-scheduler's default profile, in its order.
 ///
-/// Differs from Kubernetes: the plugins for volumes, for dynamic resources and for image locality
-/// are not there yet; a pod's volumes and images do not influence its placement.
+/// Differs from Kubernetes: the plugins for dynamic resources and for image locality are not there yet,
+/// and the room that CSI drivers report is not looked at.
 pub const FILTERS: &[PrepareFilter] = &[
     node_unschedulable::prepare,
     node_name::prepare,
@@ -26,6 +30,10 @@ pub const FILTERS: &[PrepareFilter] = &[
     node_affinity::prepare,
     node_ports::prepare,
     node_resources_fit::prepare,
+    volume_restrictions::prepare,
+    node_volume_limits::prepare,
+    volume_binding::prepare,
+    volume_zone::prepare,
     pod_topology_spread::filter::prepare,
     inter_pod_affinity::filter::prepare,
 ];

@@ -5,9 +5,13 @@
 //! kubeconfigs, nodes' certificates and tokens go on. All else is made anew from these.
 
 mod archive;
+mod bucket;
+mod location;
 mod schedule;
+mod transport;
 
-use std::path::Path;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -25,22 +29,27 @@ use crate::member::{Access, client::Client as StoreClient};
 use crate::up;
 pub(super) use archive::describe;
 use archive::{Contents, Description};
+use bucket::Bucket;
+pub(super) use bucket::{Variables, variables};
+pub(crate) use location::Location;
+use location::SCHEME;
 pub(super) use schedule::{Keeper, every};
 
 /// Where a cluster is brought back before it gets its place.
 const STAGING: &str = "restore.new";
 const CONNECT_SECONDS: u64 = 10;
+/// What is on its way to or from a bucket.
+const UPLOAD: &str = "backup.upload";
+const DOWNLOAD: &str = "backup.download";
 
 /// Runs `kijabi backup cluster`.
 pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
-    let saved = save(&data, &args.file).await?;
+    let saved = save(&data, &args.file, &variables()).await?;
     say(format_args!(
         "saved {}: {} keys at revision {}",
-        args.file.display(),
-        saved.total_key,
-        saved.revision
+        args.file, saved.total_key, saved.revision
     ));
     say(format_args!(
         "Keep it secret: it has the cluster's private keys and all Secrets, readable. Whoever has it \
@@ -49,12 +58,43 @@ pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Saves the cluster of the machine with this data folder to the file `to`.
-async fn save(data: &Path, to: &Path) -> anyhow::Result<FileStatus> {
-    let settings = Settings::load(data)?.context("this machine belongs to no cluster")?;
+/// Saves the cluster of the machine with this data folder. `given` comes before what the machine's
+/// settings say of its store for backups.
+async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<FileStatus> {
+    let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
+    let prepared = tasks::blocking(move || {
+        let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;
+        anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is being made")?))
+    });
+    let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
     let plane = settings.control_plane.as_ref();
     let plane = plane.context("this is done on a machine of the control plane")?;
-    let _held = lock::hold_file(&data.join("backup.lock"), "another backup is being made")?;
+    let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
+    variables.extend(given.clone());
+    let (snapshot, status) = save_store(data).await?;
+    let names = plane.cert_extra_sans.clone();
+    let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
+    let (pki, file) = match to {
+        Location::File(file) => (data.join(up::PKI_FOLDER), file.clone()),
+        Location::Object { .. } => (data.join(up::PKI_FOLDER), data.join(UPLOAD)),
+    };
+    let packed = file.clone();
+    let written = tasks::blocking(move || {
+        let written = pack(&pki, description, &snapshot, &packed);
+        let _ = std::fs::remove_file(&snapshot);
+        written
+    });
+    written.await.context("the backup panicked")??;
+    if let Location::Object { bucket, key } = to {
+        let sent = async { Bucket::open(bucket, &variables)?.put(&file, key).await }.await;
+        let _ = tokio::fs::remove_file(&file).await;
+        sent.with_context(|| format!("cannot write {to}"))?;
+    }
+    Ok(status)
+}
+
+/// Saves the store of the machine with this data folder to a file in there.
+async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     let access = Access {
         endpoints: vec![up::store_socket(data)],
         cacert: None,
@@ -77,19 +117,51 @@ async fn save(data: &Path, to: &Path) -> anyhow::Result<FileStatus> {
         dial_timeout: std::time::Duration::from_secs(CONNECT_SECONDS),
     };
     let saved = kijabi_server::backup::save(&endpoint, &snapshot).await?;
-    let names = plane.cert_extra_sans.clone();
-    let contents = Contents {
-        description: Description::new(&settings.node_name, settings.cluster, names),
-        files: sealed::read_files(&data.join(up::PKI_FOLDER))?
-            .into_iter()
-            .map(|(name, bytes)| (format!("pki/{name}"), bytes))
-            .collect(),
-    };
-    let (to, from) = (to.to_owned(), snapshot.clone());
-    let written = tasks::blocking(move || archive::write(&to, &contents, &from)).await;
-    let _ = std::fs::remove_file(&snapshot);
-    written.context("the backup panicked")??;
-    Ok(saved.status)
+    Ok((snapshot, saved.status))
+}
+
+fn pack(pki: &Path, description: Description, snapshot: &Path, to: &Path) -> anyhow::Result<()> {
+    let files = sealed::read_files(pki)?.into_iter();
+    let files = files.map(|(name, bytes)| (format!("pki/{name}"), bytes)).collect();
+    archive::write(to, &Contents { description, files }, snapshot)
+}
+
+/// A backup that is on this machine, at least for now.
+#[derive(Debug)]
+pub(super) struct Fetched {
+    path: PathBuf,
+    is_copy: bool,
+}
+
+impl Deref for Fetched {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        if self.is_copy {
+            // The next one takes its place.
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Brings a backup to the machine with this data folder, if it is not there.
+pub(super) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Result<Option<Fetched>> {
+    match from {
+        None => Ok(None),
+        Some(Location::File(path)) => Ok(Some(Fetched { path: path.clone(), is_copy: false })),
+        Some(Location::Object { bucket, key }) => {
+            let fetched = Fetched { path: data.join(DOWNLOAD), is_copy: true };
+            let got = async { Bucket::open(bucket, &variables())?.get(key, &fetched).await };
+            got.await.with_context(|| format!("cannot read {SCHEME}{bucket}/{key}"))?;
+            Ok(Some(fetched))
+        }
+    }
 }
 
 /// Makes the keys and the store of the backup `from` those of the machine with this data folder.

@@ -1,4 +1,4 @@
-//! Backups that a cluster makes by itself, to a folder.
+//! Backups that a cluster makes by itself, to a folder or a bucket.
 //!
 //! Owns: when one is due, how many are kept, and that somebody learns of a failure: by the log, an
 //! Event of the Node and the metrics. One machine at a time has the office, by a Lease; when it
@@ -20,6 +20,7 @@ use kijabi_client::time;
 use kube::Client;
 use prometheus::{IntCounter, IntGauge};
 
+use super::{Location, Variables};
 use crate::machine::bootstrap_token;
 use crate::machine::settings::Schedule;
 
@@ -50,7 +51,8 @@ static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
 pub(crate) struct Keeper {
     data: PathBuf,
     node_name: String,
-    folder: PathBuf,
+    folder: Location,
+    s3: Variables,
     keep: usize,
     every: Duration,
 }
@@ -63,6 +65,7 @@ impl Keeper {
             data: data.to_owned(),
             node_name: node_name.to_owned(),
             folder: schedule.folder.clone(),
+            s3: schedule.s3.clone(),
             keep: usize::try_from(schedule.keep).unwrap_or(usize::MAX).max(1),
             every: every(&schedule.every)?,
         })
@@ -73,7 +76,11 @@ impl Keeper {
     pub(crate) async fn run(self, client: Client, holder: String, shutdown: Shutdown) {
         // Both are there from the start, so that an alert can be built on them.
         FAILURES.inc_by(0);
-        LAST.set(self.found().pop().map_or(0, |(last, _)| last.as_second()));
+        let last = tokio::select! {
+            found = self.found() => found.ok().and_then(|mut found| found.pop()),
+            () = shutdown.wait() => return,
+        };
+        LAST.set(last.map_or(0, |(last, _)| last.as_second()));
         let (name, api) = (self.node_name.clone(), EventApi::Core);
         let events = Recorder::spawn(client.clone(), OFFICE, name, api, shutdown.clone());
         let election =
@@ -93,64 +100,71 @@ impl Keeper {
 
     async fn go_on(&self, events: &Recorder) {
         loop {
-            tokio::time::sleep(self.wait(time::now())).await;
-            match self.save().await {
-                Ok(file) => {
+            match self.save_when_due().await {
+                Ok(saved) => {
                     LAST.set(time::now().as_second());
-                    tracing::info!(file = %file.display(), "the cluster was backed up");
+                    tracing::info!(file = %saved, "the cluster was backed up");
                 }
                 Err(error) => {
-                    FAILURES.inc();
-                    tracing::error!("the cluster could not be backed up: {error:#}");
-                    events.send(Note {
-                        about: ObjectReference {
-                            api_version: Some("v1".into()),
-                            kind: Some("Node".into()),
-                            name: Some(self.node_name.clone()),
-                            // As kubelets say it, and `kubectl describe node` looks for it.
-                            uid: Some(self.node_name.clone()),
-                            ..ObjectReference::default()
-                        },
-                        kind: EventType::Warning,
-                        reason: "BackupFailed",
-                        action: "Backup",
-                        message: format!("The cluster could not be backed up: {error:#}"),
-                    });
+                    self.complain(events, &error);
                     tokio::time::sleep(self.every.min(RETRY_MAX)).await;
                 }
             }
         }
     }
 
+    fn complain(&self, events: &Recorder, error: &anyhow::Error) {
+        FAILURES.inc();
+        tracing::error!("the cluster could not be backed up: {error:#}");
+        events.send(Note {
+            about: ObjectReference {
+                api_version: Some("v1".into()),
+                kind: Some("Node".into()),
+                name: Some(self.node_name.clone()),
+                // As kubelets say it, and `kubectl describe node` looks for it.
+                uid: Some(self.node_name.clone()),
+                ..ObjectReference::default()
+            },
+            kind: EventType::Warning,
+            reason: "BackupFailed",
+            action: "Backup",
+            message: format!("The cluster could not be backed up: {error:#}"),
+        });
+    }
+
+    async fn save_when_due(&self) -> anyhow::Result<Location> {
+        let last = self.found().await?.pop().map(|(last, _)| last);
+        tokio::time::sleep(self.wait(last, time::now())).await;
+        let file = self.folder.join(&time::now().strftime(NAME).to_string());
+        if let Location::File(folder) = &self.folder {
+            let made = tokio::fs::create_dir_all(folder).await;
+            made.with_context(|| format!("cannot make {}", folder.display()))?;
+        }
+        super::save(&self.data, &file, &self.s3).await?;
+        let found = self.found().await?;
+        for (_, old) in &found[..found.len().saturating_sub(self.keep)] {
+            // Who may not delete, as with a lock against ransomware, still has a new backup.
+            if let Err(error) = self.folder.join(old).remove(&self.s3).await {
+                tracing::warn!("an old backup stays: {error:#}");
+            }
+        }
+        Ok(file)
+    }
+
     /// How long it is until the next one is due.
-    fn wait(&self, now: Timestamp) -> Duration {
-        let Some((last, _)) = self.found().pop() else { return Duration::ZERO };
+    fn wait(&self, last: Option<Timestamp>, now: Timestamp) -> Duration {
+        let Some(last) = last else { return Duration::ZERO };
         // The clock may have been set back since.
         let age = u64::try_from(now.as_second() - last.as_second()).unwrap_or(0);
         self.every.saturating_sub(Duration::from_secs(age))
     }
 
-    async fn save(&self) -> anyhow::Result<PathBuf> {
-        std::fs::create_dir_all(&self.folder)
-            .with_context(|| format!("cannot make {}", self.folder.display()))?;
-        let file = self.folder.join(time::now().strftime(NAME).to_string());
-        super::save(&self.data, &file).await?;
-        let found = self.found();
-        for (_, old) in &found[..found.len().saturating_sub(self.keep)] {
-            std::fs::remove_file(old)
-                .with_context(|| format!("cannot remove {}", old.display()))?;
-        }
-        Ok(file)
-    }
-
-    /// The backups in the folder, the oldest first.
-    fn found(&self) -> Vec<(Timestamp, PathBuf)> {
-        let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let mut found: Vec<_> = files
-            .filter_map(|file| Some((time_of(file.file_name().to_str()?)?, file.path())))
-            .collect();
+    /// Times and names of the backups that are there, the oldest first.
+    async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
+        let names = self.folder.list(&self.s3).await?.into_iter();
+        let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
         found.sort_unstable();
-        found
+        Ok(found)
     }
 }
 
@@ -168,18 +182,26 @@ pub(crate) fn every(text: &str) -> anyhow::Result<Duration> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_backup_is_due_when_the_last_one_is_old() {
+    #[tokio::test]
+    async fn a_backup_is_due_when_the_last_one_is_old() {
         let folder = tempfile::tempdir().unwrap();
-        let schedule = Schedule { folder: folder.path().into(), every: "1h30m".into(), keep: 2 };
+        let schedule = Schedule {
+            folder: Location::File(folder.path().join("backups")),
+            s3: Variables::new(),
+            every: "1h30m".into(),
+            keep: 2,
+        };
         let keeper = Keeper::new(&schedule, folder.path(), "m1").unwrap();
-        let now: Timestamp = "2026-01-02T12:00:00Z".parse().unwrap();
-        assert_eq!(keeper.wait(now), Duration::ZERO, "there is none");
-        for name in ["cluster-20260102T100000Z.tar", "cluster-20260102T110000Z.tar", "other.tar"] {
-            std::fs::write(folder.path().join(name), "").unwrap();
+        assert_eq!(keeper.found().await.unwrap(), [], "there is not even a folder");
+        std::fs::create_dir(folder.path().join("backups")).unwrap();
+        for name in ["cluster-20260102T110000Z.tar", "cluster-20260102T100000Z.tar", "other.tar"] {
+            std::fs::write(folder.path().join("backups").join(name), "").unwrap();
         }
-        assert_eq!(keeper.wait(now), Duration::from_secs(1_800));
-        assert_eq!(keeper.found().len(), 2);
+        let found = keeper.found().await.unwrap();
+        assert_eq!(found.len(), 2);
+        let now: Timestamp = "2026-01-02T12:00:00Z".parse().unwrap();
+        assert_eq!(keeper.wait(None, now), Duration::ZERO, "there is none");
+        assert_eq!(keeper.wait(Some(found[1].0), now), Duration::from_secs(1_800));
         assert!(every("0").is_err() && every("daily").is_err());
     }
 }

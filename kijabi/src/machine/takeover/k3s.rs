@@ -4,13 +4,13 @@
 //! ours does both, so the servers' goes on, and the clients' is trusted besides.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
 use super::arguments::Arguments;
-use super::{Cluster, Old, names_in, objects};
+use super::{Cluster, Old, names_in, objects, served_range};
 
 /// Where k3s is told how to be.
 pub(super) const SETTINGS: &str = "/etc/rancher/k3s/config.yaml";
@@ -44,12 +44,23 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
     let arguments = arguments(settings, Path::new(UNIT))?;
     let (mut names, service_dns_domain) = names_in(&tls.join("serving-kube-apiserver.crt"))?;
     names.extend(arguments.all("tls-san"));
-    let get = |name: &str, usual: &str| arguments.get(name).unwrap_or(usual).to_owned();
     let issuer = format!("https://kubernetes.default.svc.{service_dns_domain}");
+    let usual =
+        ["kube-apiserver-arg", "kube-controller-manager-arg", "kubelet-arg", "datastore-endpoint"];
+    let left_out = usual.iter().filter(|name| arguments.get(name).is_some());
+    let mut left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
+    let mut range = |name: &str, usual: &str| {
+        let ranges = arguments.all(name);
+        if ranges.is_empty() {
+            Ok(usual.into())
+        } else {
+            served_range(name, &ranges, &mut left_out)
+        }
+    };
     Ok(Old {
         cluster: Cluster {
-            pod_network_cidr: get("cluster-cidr", "10.42.0.0/16"),
-            service_cidr: get("service-cidr", "10.43.0.0/16"),
+            pod_network_cidr: range("cluster-cidr", "10.42.0.0/16")?,
+            service_cidr: range("service-cidr", "10.43.0.0/16")?,
             service_dns_domain,
             node_monitor_grace_period: None,
             service_account_issuers: vec![issuer],
@@ -61,16 +72,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
         port: arguments.get("https-listen-port").and_then(|port| port.parse().ok()),
         files,
         objects: objects(&data, snapshot)?,
-        left_out: [
-            "kube-apiserver-arg",
-            "kube-controller-manager-arg",
-            "kubelet-arg",
-            "datastore-endpoint",
-        ]
-        .iter()
-        .filter(|name| arguments.get(name).is_some())
-        .map(|name| format!("--{name}"))
-        .collect(),
+        left_out,
     })
 }
 
@@ -80,16 +82,45 @@ fn arguments(settings: &Path, unit: &Path) -> anyhow::Result<Arguments> {
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap_or_default();
     let words = command.split_whitespace().map(|word| word.trim_matches(['\'', '"']));
     let mut found = Arguments::parse(words);
-    let Ok(text) = std::fs::read_to_string(settings) else { return Ok(found) };
-    let given: Value =
-        serde_saphyr::from_str(&text).with_context(|| format!("in {}", settings.display()))?;
-    for (name, value) in given.as_object().into_iter().flatten() {
-        if found.get(name).is_some() {
-            continue;
+    for (name, values) in in_files(settings)? {
+        if found.get(&name).is_none() {
+            for value in &values {
+                found.add(&name, value);
+            }
         }
-        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-        for value in values {
-            found.add(name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    }
+    Ok(found)
+}
+
+/// The settings of `config.yaml` and of the files in `config.yaml.d`: the last one counts, unless its
+/// name ends in a plus, which adds to the ones before.
+fn in_files(settings: &Path) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+    let mut folder = settings.as_os_str().to_owned();
+    folder.push(".d");
+    let more = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path());
+    let is_yaml = |path: &PathBuf| path.extension().is_some_and(|it| it == "yaml" || it == "yml");
+    let mut more: Vec<PathBuf> = more.filter(is_yaml).collect();
+    more.sort_unstable();
+
+    let mut found = BTreeMap::<String, Vec<String>>::new();
+    for path in std::iter::once(settings.to_owned()).chain(more) {
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        let given: Value =
+            serde_saphyr::from_str(&text).with_context(|| format!("in {}", path.display()))?;
+        for (name, value) in given.as_object().into_iter().flatten() {
+            let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+            let shown =
+                |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let values = values.iter().map(shown);
+            match name.strip_suffix('+') {
+                Some(name) => found.entry(name.to_owned()).or_default().extend(values),
+                None => {
+                    found.insert(name.clone(), values.collect());
+                }
+            }
         }
     }
     Ok(found)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use super::arguments::Arguments;
-use super::{Cluster, Old, names_in, objects};
+use super::{Cluster, Old, names_in, objects, served_range};
 use crate::machine::flags::POD_NETWORK_CIDR;
 
 /// What the manifests call the folder.
@@ -104,13 +104,24 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
     }
 
     let (names, service_dns_domain) = names_in(&file(&api, "tls-cert-file", "apiserver.crt"))?;
-    let cidr = |arguments: &Arguments, flag: &str, usual: &str| {
-        arguments.get(flag).unwrap_or(usual).to_owned()
+    let left_out = api.names().filter(|name| match *name {
+        "authorization-mode" => api.get(name) != Some("Node,RBAC"),
+        "enable-admission-plugins" => api.get(name) != Some("NodeRestriction"),
+        _ => !USUAL.contains(name),
+    });
+    let mut left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
+    let mut range = |arguments: &Arguments, flag: &str, usual: &str| {
+        let ranges = arguments.all(flag);
+        if ranges.is_empty() {
+            Ok(usual.into())
+        } else {
+            served_range(flag, &ranges, &mut left_out)
+        }
     };
     Ok(Old {
         cluster: Cluster {
-            pod_network_cidr: cidr(&controllers, "cluster-cidr", POD_NETWORK_CIDR),
-            service_cidr: cidr(&api, "service-cluster-ip-range", "10.96.0.0/12"),
+            pod_network_cidr: range(&controllers, "cluster-cidr", POD_NETWORK_CIDR)?,
+            service_cidr: range(&api, "service-cluster-ip-range", "10.96.0.0/12")?,
             service_dns_domain,
             node_monitor_grace_period: controllers
                 .get("node-monitor-grace-period")
@@ -122,14 +133,6 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
         port: api.get("secure-port").and_then(|port| port.parse().ok()),
         files,
         objects: objects(&data, snapshot)?,
-        left_out: api
-            .names()
-            .filter(|name| match *name {
-                "authorization-mode" => api.get(name) != Some("Node,RBAC"),
-                "enable-admission-plugins" => api.get(name) != Some("NodeRestriction"),
-                _ => !USUAL.contains(name),
-            })
-            .map(|name| format!("--{name}"))
-            .collect(),
+        left_out,
     })
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Old, k3s, kubeadm};
+use super::{Old, k3s, kubeadm, served_range};
 
 /// A certificate of an API server, which has its own key besides.
 fn certificate(names: &[&str]) -> String {
@@ -96,8 +96,11 @@ fn a_server_of_k3s_is_known_by_its_files() {
         &[
             (
                 "config.yaml",
-                "cluster-cidr: 10.50.0.0/16\ntls-san: [k3s.example.org]\nnode-ip: 192.0.2.2\n",
+                "cluster-cidr: 10.60.0.0/16\ntls-san: [k3s.example.org]\nnode-ip: 192.0.2.2\n",
             ),
+            ("config.yaml.d/10-network.yaml", "cluster-cidr: 10.50.0.0/16,fd00:50::/56\n"),
+            ("config.yaml.d/20-names.yml", "tls-san+: more.example.org\n"),
+            ("config.yaml.d/30.txt", "cluster-cidr: 10.70.0.0/16\n"),
             ("tls/server-ca.crt", "server"),
             ("tls/server-ca.key", "server key"),
             ("tls/client-ca.crt", "client"),
@@ -119,10 +122,25 @@ fn a_server_of_k3s_is_known_by_its_files() {
         ["https://kubernetes.default.svc.cluster.local"]
     );
     assert_eq!((old.address, old.port), (Some([192, 0, 2, 2].into()), None));
-    assert_eq!(old.names, ["192.0.2.2", "k3s.example.org"]);
+    assert_eq!(old.names, ["192.0.2.2", "k3s.example.org", "more.example.org"]);
+    assert_eq!(old.left_out, ["fd00:50::/56 of --cluster-cidr"]);
     assert_eq!((text(&old, "sa.key"), text(&old, "sa.pub")), ("new".into(), "old and new".into()));
     assert_eq!(
         (text(&old, "ca.crt"), text(&old, "client-ca.crt")),
         ("server".into(), "client".into())
     );
+}
+
+#[test]
+fn of_two_ranges_the_one_that_is_served_is_taken() {
+    let both = ["10.96.0.0/12".to_owned(), "fd00::/108".to_owned()];
+    let mut left_out = Vec::new();
+    let range = served_range("service-cluster-ip-range", &both, &mut left_out);
+    assert_eq!(range.unwrap(), "10.96.0.0/12");
+    assert_eq!(left_out, ["fd00::/108 of --service-cluster-ip-range"]);
+
+    let [v4, v6] = both;
+    let refused = served_range("service-cluster-ip-range", &[v6, v4], &mut left_out);
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.contains("is fd00::/108,10.96.0.0/12: its pods and services"), "{refused}");
 }

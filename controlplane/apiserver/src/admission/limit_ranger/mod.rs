@@ -30,7 +30,7 @@ pub(super) struct LimitRanger {
 
 impl LimitRanger {
     pub(super) fn new(ranges: Arc<LimitRanges>, objects: Arc<dyn Objects>) -> Self {
-        Self { ranges, recent: Recent::new(objects, "limitranges") }
+        Self { ranges, recent: Recent::new(objects, ("", "limitranges")) }
     }
 
     async fn of(&self, namespace: &str) -> Result<Vec<Arc<Limits>>, ApiError> {

@@ -88,10 +88,12 @@ impl LimitRanges {
 
 impl View for LimitRanges {
     fn replace(&self, objects: &[(&str, Value)]) {
-        self.0.write().clear();
+        let mut all: HashMap<Box<str>, ByName> = HashMap::new();
         for (place, object) in objects {
-            self.change(place, Some(object));
+            let Some((namespace, name)) = place.split_once('/') else { continue };
+            all.entry(namespace.into()).or_default().insert(name.into(), Limits::of(object).into());
         }
+        *self.0.write() = all;
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {

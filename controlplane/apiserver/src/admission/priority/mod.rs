@@ -13,6 +13,7 @@ use kijabi_meta::kinds::priorityclass::SYSTEM;
 use serde_json::Value;
 
 use self::view::Class;
+use super::recent::Recent;
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::status::ApiError;
 
@@ -25,11 +26,22 @@ const CLASSES: &str = "priorityclasses";
 pub(super) struct Priority {
     classes: Arc<PriorityClasses>,
     objects: Arc<dyn Objects>,
+    recent: Recent,
 }
 
 impl Priority {
     pub(super) fn new(classes: Arc<PriorityClasses>, objects: Arc<dyn Objects>) -> Self {
-        Self { classes, objects }
+        let recent = Recent::new(objects.clone(), (GROUP, CLASSES));
+        Self { classes, objects, recent }
+    }
+
+    /// The class of pods that name none.
+    async fn global_default(&self) -> Result<Option<(Box<str>, Class)>, ApiError> {
+        let known = self.classes.global_default();
+        if known.is_none() && self.recent.catch_up("").await? {
+            return Ok(self.classes.global_default());
+        }
+        Ok(known)
     }
 
     /// The class of that name; the store is asked about one that is not known.
@@ -48,7 +60,7 @@ impl Priority {
     ) -> Result<(), ApiError> {
         let name = pod["spec"]["priorityClassName"].as_str().unwrap_or_default().to_owned();
         let (default, class) = if name.is_empty() {
-            self.classes.global_default().unzip()
+            self.global_default().await?.unzip()
         } else {
             let Some(class) = self.class(&name).await? else {
                 let why = format!("no PriorityClass with name {name} was found");

@@ -16,6 +16,7 @@ use kijabi_meta::quota::{Charge, Sort};
 use serde_json::Value;
 
 use self::ledger::{Asked, Ledger, Refused};
+use super::recent::Recent;
 use super::{Attributes, Objects, Operation, Plugin};
 use crate::status::ApiError;
 
@@ -25,11 +26,26 @@ pub(crate) use view::Quotas;
 pub(super) struct ResourceQuota {
     quotas: Arc<Quotas>,
     ledger: Ledger,
+    recent: Recent,
 }
 
 impl ResourceQuota {
     pub(super) fn new(quotas: Arc<Quotas>, objects: Arc<dyn Objects>) -> Self {
-        Self { ledger: Ledger::new(quotas.clone(), objects), quotas }
+        let recent = Recent::new(objects.clone(), ("", "resourcequotas"));
+        Self { ledger: Ledger::new(quotas.clone(), objects), quotas, recent }
+    }
+
+    async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let namespace = attributes.namespace;
+        if self.quotas.has_none(namespace) {
+            self.recent.catch_up(namespace).await?;
+        }
+        let sort = Sort::of(attributes.kind.group, attributes.kind.plural);
+        let is_limited = self.quotas.limit(namespace, &sort);
+        match is_limited.then(|| asked(attributes, object)).flatten() {
+            Some(asked) => self.charge(attributes, asked).await,
+            None => Ok(()),
+        }
     }
 
     async fn charge(&self, attributes: &Attributes<'_>, asked: Asked) -> Result<(), ApiError> {
@@ -52,14 +68,15 @@ impl Plugin for ResourceQuota {
         object: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         let (group, plural) = (attributes.kind.group, attributes.kind.plural);
-        let is_limited = !attributes.namespace.is_empty()
+        let may_use_more = attributes.operation == Operation::Create
+            || !matches!(Sort::of(group, plural), Sort::Other(..));
+        let may_be_limited = !attributes.namespace.is_empty()
             && attributes.subresource.is_empty()
             && !attributes.kind.storage_prefix.is_empty()
             && plural != "events"
-            && self.quotas.limit(attributes.namespace, &Sort::of(group, plural));
-        let asked = object.filter(|_| is_limited).and_then(|object| asked(attributes, object));
-        match asked {
-            Some(asked) => Box::pin(self.charge(attributes, asked)),
+            && may_use_more;
+        match object.filter(|_| may_be_limited) {
+            Some(object) => Box::pin(self.check(attributes, object)),
             None => Box::pin(std::future::ready(Ok(()))),
         }
     }

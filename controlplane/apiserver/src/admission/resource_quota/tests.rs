@@ -155,3 +155,36 @@ async fn what_was_given_back_elsewhere_is_known_before_anybody_is_refused() {
     *store.quota.lock() = None;
     assert!(servers[0].charge("g", pod()).await.is_ok(), "a quota that is gone limits nobody");
 }
+
+#[tokio::test]
+async fn a_quota_that_was_deleted_does_not_come_back_with_a_late_write() {
+    let quotas = Quotas::default();
+    let mut written = quota(1, 1);
+    written["metadata"]["resourceVersion"] = "5".into();
+    quotas.change("g/q", Some(&written));
+    quotas.change("g/q", None);
+    quotas.learn("g", Arc::new(view::Book::of(written.clone())));
+    assert!(quotas.has_none("g"));
+    // What was listed may be older than what this server wrote.
+    quotas.change("g/q", Some(&written));
+    let mut listed = quota(1, 0);
+    listed["metadata"]["resourceVersion"] = "4".into();
+    quotas.replace(&[("g/q", listed.clone())]);
+    assert_eq!(quotas.of("g")[0].revision, 5);
+    quotas.replace(&[("h/q", listed)]);
+    assert!(quotas.has_none("g") && !quotas.has_none("h"));
+}
+
+#[tokio::test]
+async fn a_quota_counts_before_the_cache_has_shown_it() {
+    let store = Arc::new(Store::default());
+    store.put(quota(1, 1));
+    let quotas = Arc::new(Quotas::default());
+    store.followers.lock().push(quotas.clone());
+    let plugin = ResourceQuota::new(quotas, store);
+    let (user, kind) = (crate::user::User::default(), kijabi_meta::kind::lookup("", "v1", "pods"));
+    let attributes = Attributes::new(&user, Operation::Create, kind.unwrap());
+    let attributes = Attributes { namespace: "g", name: "p", ..attributes };
+    let refused = plugin.validate(&attributes, Some(&json!({"spec": {}}))).await.unwrap_err();
+    assert!(refused.to_string().contains("exceeded quota: q"), "{refused}");
+}

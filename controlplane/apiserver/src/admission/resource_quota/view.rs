@@ -42,18 +42,23 @@ impl Quotas {
         quotas.flat_map(|book| book.quota.hard.keys()).any(|name| sort.counts(name))
     }
 
+    /// Whether no quota of the namespace is known.
+    pub(super) fn has_none(&self, namespace: &str) -> bool {
+        !self.0.read().contains_key(namespace)
+    }
+
     /// The quotas of a namespace, by name.
     pub(super) fn of(&self, namespace: &str) -> Vec<Arc<Book>> {
         self.0.read().get(namespace).into_iter().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Takes a state in, unless a later one is known.
+    /// Takes in what a write has found, unless a later state is known. A quota that is not known may be
+    /// gone since: only the cache says that there is one.
     pub(super) fn learn(&self, namespace: &str, book: Arc<Book>) {
         let mut all = self.0.write();
-        let there = all.entry(namespace.into()).or_default();
-        let name: Box<str> = book.quota.name.as_str().into();
-        if there.get(&name).is_none_or(|known| known.revision < book.revision) {
-            there.insert(name, book);
+        let there = all.get_mut(namespace).and_then(|all| all.get_mut(book.quota.name.as_str()));
+        if let Some(known) = there.filter(|known| known.revision < book.revision) {
+            *known = book;
         }
     }
 
@@ -70,24 +75,33 @@ impl Quotas {
 
 impl View for Quotas {
     fn replace(&self, objects: &[(&str, Value)]) {
-        let listed = |namespace: &str, name: &str| {
-            let place = format!("{namespace}/{name}");
-            objects.iter().any(|(listed, _)| *listed == place)
-        };
-        self.0.write().retain(|namespace, there| {
-            there.retain(|name, _| listed(namespace, name));
-            !there.is_empty()
-        });
+        let mut fresh: HashMap<Box<str>, ByName> = HashMap::new();
         for (place, object) in objects {
-            self.change(place, Some(object));
+            let Some((namespace, name)) = place.split_once('/') else { continue };
+            let book = Arc::new(Book::of(object.clone()));
+            fresh.entry(namespace.into()).or_default().insert(name.into(), book);
         }
+        let mut all = self.0.write();
+        for (namespace, there) in &mut fresh {
+            let Some(known) = all.get(namespace) else { continue };
+            for (name, book) in there {
+                // This server has written since.
+                if let Some(later) = known.get(name).filter(|one| one.revision > book.revision) {
+                    *book = later.clone();
+                }
+            }
+        }
+        *all = fresh;
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {
         let Some((namespace, name)) = place.split_once('/') else { return };
-        match object {
-            Some(object) => self.learn(namespace, Arc::new(Book::of(object.clone()))),
-            None => self.forget(namespace, name),
+        let Some(object) = object else { return self.forget(namespace, name) };
+        let book = Arc::new(Book::of(object.clone()));
+        let mut all = self.0.write();
+        let there = all.entry(namespace.into()).or_default();
+        if there.get(name).is_none_or(|known| known.revision < book.revision) {
+            there.insert(name.into(), book);
         }
     }
 }

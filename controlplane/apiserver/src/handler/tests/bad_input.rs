@@ -2,11 +2,58 @@
 
 use super::*;
 
+/// What it is, its media type, the body, the code of the answer and a part of its message.
+type BadBody<'a> = (&'a str, &'a str, String, u16, &'a str);
+
+async fn refuses(api: &Api, rows: &[BadBody<'_>]) {
+    for (what, content_type, body, code, message) in rows {
+        let answer = api.ask(Method::POST, CONFIG_MAPS, content_type, JSON, body.clone()).await;
+        assert_eq!(answer.code, *code, "{what}: {:.300}", answer.text);
+        assert!(answer.message().contains(message), "{what}: {:.300}", answer.text);
+        assert_eq!(answer.body["kind"], "Status", "{what}");
+    }
+    assert_eq!(api.get(CONFIG_MAPS).await.names(), Vec::<&str>::new());
+}
+
+#[tokio::test]
+async fn a_body_is_bounded_in_depth_and_size() {
+    let api = Api::start().await;
+    let long = "a".repeat(3 << 20);
+    let rows: &[BadBody<'_>] = &[
+        (
+            "10,000 levels",
+            JSON,
+            format!("{{\"metadata\":{}1{}}}", "[".repeat(10_000), "]".repeat(10_000)),
+            400,
+            "exceeded max depth",
+        ),
+        (
+            "10,000 levels of YAML",
+            "application/yaml",
+            format!("metadata: {}1{}", "[".repeat(10_000), "]".repeat(10_000)),
+            400,
+            "must be of type ConfigMap",
+        ),
+        (
+            "over 3 MiB",
+            JSON,
+            format!(r#"{{"metadata":{{"name":"z"}},"data":{{"k":"{long}"}}}}"#),
+            413,
+            "Request entity too large: limit is 3145728",
+        ),
+    ];
+    refuses(&api, rows).await;
+    // Within this server's limit but over the store's.
+    let container = json!({"name": "c", "image": "i", "args": [&long[..1_600_000]]});
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}});
+    let answer = api.post(PODS, pod).await;
+    assert_eq!(answer.code, 413, "{:.300}", answer.text);
+}
+
 #[tokio::test]
 async fn each_bad_body_has_its_own_answer() {
     let api = Api::start().await;
-    let long = "a".repeat(3 << 20);
-    let rows: &[(&str, &str, String, u16, &str)] = &[
+    let rows: &[BadBody<'_>] = &[
         (
             "malformed JSON",
             JSON,
@@ -72,40 +119,8 @@ async fn each_bad_body_has_its_own_answer() {
             415,
             "the body of the request was in an unknown format",
         ),
-        (
-            "10,000 levels",
-            JSON,
-            format!("{{\"metadata\":{}1{}}}", "[".repeat(10_000), "]".repeat(10_000)),
-            400,
-            "exceeded max depth",
-        ),
-        (
-            "10,000 levels of YAML",
-            "application/yaml",
-            format!("metadata: {}1{}", "[".repeat(10_000), "]".repeat(10_000)),
-            400,
-            "must be of type ConfigMap",
-        ),
-        (
-            "over 3 MiB",
-            JSON,
-            format!(r#"{{"metadata":{{"name":"z"}},"data":{{"k":"{long}"}}}}"#),
-            413,
-            "Request entity too large: limit is 3145728",
-        ),
     ];
-    for (what, content_type, body, code, message) in rows {
-        let answer = api.ask(Method::POST, CONFIG_MAPS, content_type, JSON, body.clone()).await;
-        assert_eq!(answer.code, *code, "{what}: {:.300}", answer.text);
-        assert!(answer.message().contains(message), "{what}: {:.300}", answer.text);
-        assert_eq!(answer.body["kind"], "Status", "{what}");
-    }
-    assert_eq!(api.get(CONFIG_MAPS).await.names(), Vec::<&str>::new());
-    // Within this server's limit but over the store's.
-    let container = json!({"name": "c", "image": "i", "args": [&long[..1_600_000]]});
-    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}});
-    let answer = api.post(PODS, pod).await;
-    assert_eq!(answer.code, 413, "{:.300}", answer.text);
+    refuses(&api, rows).await;
 }
 
 #[tokio::test]

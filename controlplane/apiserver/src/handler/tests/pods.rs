@@ -74,6 +74,11 @@ async fn an_eviction_deletes() {
     dry["deleteOptions"] = json!({"dryRun": ["All"]});
     assert_eq!(api.post(&target, dry).await.code, 201);
     assert_eq!(api.get(&format!("{PODS}/p")).await.code, 200);
+    let mut of_another = eviction.clone();
+    of_another["deleteOptions"] = json!({"preconditions": {"uid": "other"}});
+    let refused = api.post(&target, of_another).await;
+    assert_eq!(refused.code, 409);
+    assert!(refused.text.contains("the UID in the precondition (other)"), "{}", refused.text);
     assert_eq!(api.post(&target, eviction.clone()).await.code, 201);
     assert_eq!(api.get(&format!("{PODS}/p")).await.code, 404);
     api.post(&target, eviction).await.expect(404, "pods \"p\" not found");

@@ -11,7 +11,6 @@ use super::super::functions::{Context, Definition};
 use super::super::meter::Fault;
 use super::super::value::{Outcome, Text, Value};
 use super::operators::made;
-use crate::custom::schema::compile;
 
 pub(super) const TABLE: &[Definition] = &[
     ("contains", test, &[("string.(string) bool", Contains)]),
@@ -83,16 +82,13 @@ fn test<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 /// Does something with the pattern, which was compiled beforehand if it was known.
 fn with_pattern<T>(
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     pattern: &str,
     then: impl FnOnce(&Regex) -> T,
 ) -> Result<T, Fault> {
     match context.pattern {
         Some(compiled) => Ok(then(compiled)),
-        None => match compile(pattern) {
-            Ok(compiled) => Ok(then(&compiled)),
-            Err(_) => Err(Fault::new(format!("error parsing regexp: `{pattern}`"))),
-        },
+        None => context.meter.compile(pattern).map(then),
     }
 }
 

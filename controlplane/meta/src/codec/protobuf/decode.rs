@@ -118,7 +118,11 @@ fn entry(bytes: &[u8], item: &Element, name: &str, depth: usize) -> Result<(Stri
 fn value(wire: Wire<'_>, element: &Element, name: &str, depth: usize) -> Result<Node, String> {
     let depth = depth + 1;
     Ok(match element.shape {
-        Shape::String | Shape::Duration => Node::String(wire.text(name)?),
+        Shape::String => Node::String(wire.text(name)?),
+        Shape::Duration => {
+            let nanos = last(wire.bytes(name)?, 1)?.map_or(Ok(0), |one| one.number(name))?;
+            Node::String(format!("{}s", nanos as i64 as f64 / 1e9))
+        }
         Shape::Bytes => Node::String(STANDARD.encode(wire.bytes(name)?)),
         Shape::Int32 => Node::Number((wire.number(name)? as i32).to_string()),
         Shape::Int64 => Node::Number((wire.number(name)? as i64).to_string()),

@@ -46,8 +46,12 @@ pub(super) fn message(object: &Value, target: &'static Type) -> Vec<u8> {
 
 fn put(out: &mut Vec<u8>, number: u32, value: &Value, element: &Element) {
     match element.shape {
-        Shape::String | Shape::Duration => {
-            put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes());
+        Shape::String => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
+        Shape::Duration => {
+            let parsed = value.as_str().and_then(|text| text.parse::<jiff::SignedDuration>().ok());
+            let mut inner = Vec::new();
+            put_number(&mut inner, 1, parsed.unwrap_or_default().as_nanos() as u64);
+            put_bytes(out, number, &inner);
         }
         Shape::Bytes => {
             let bytes = STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();

@@ -209,6 +209,13 @@ mod tests {
                 "properties": {"p": {"type": "array", "items": [{"type": "integer"}], "additionalProperties": {"type": "string"}}}}}}]}}),
         );
         round_trip(
+            "metrics.k8s.io",
+            "v1beta1",
+            "NodeMetrics",
+            json!({"metadata": {"name": "n"}, "timestamp": "2026-01-01T00:00:00Z", "window": "15.5s",
+                "usage": {"cpu": "7n", "memory": "8Ki"}}),
+        );
+        round_trip(
             "",
             "v1",
             "PodList",

@@ -8,7 +8,7 @@ use crate::kinds::admission_expression::{expression, match_conditions};
 use crate::kinds::look::{Look as _, Repeats};
 use crate::kinds::{admission_rule, check};
 use crate::name;
-use crate::policy::{Sight, simple};
+use crate::policy::{Sight, add_variable, simple};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
@@ -21,15 +21,14 @@ const NEEDS_ONE: &str = "validations or auditAnnotations must contain at least o
 pub(super) fn policy(object: &Value, with_conditions: bool) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = common(spec, &[], with_conditions);
-    let sight = Sight { params: spec.has("paramKind"), authorizer: true, patches: false };
-    let types = variables(spec, sight, &mut errors);
+    let sight = Sight { params: spec.has("paramKind"), authorizer: true };
+    let environment = variables(spec, sight, &mut errors);
     if spec.list("validations").is_empty() && spec.list("auditAnnotations").is_empty() {
         errors.push(FieldError::required("spec.validations", NEEDS_ONE));
         errors.push(FieldError::required("spec.auditAnnotations", NEEDS_ONE));
         return errors;
     }
-    let environment = sight.environment(&types);
-    let for_messages = Sight { authorizer: false, ..sight }.environment(&types);
+    let for_messages = environment.clone().without("authorizer");
     for (index, one) in spec.list("validations").iter().enumerate() {
         let path = format!("spec.validations[{index}]");
         errors.extend(validation(&path, one, &environment, &for_messages));
@@ -135,13 +134,9 @@ fn resources(path: &str, wanted: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Checks the variables and says what types they have. Each may name those before it.
-pub(super) fn variables<'a>(
-    spec: &'a Value,
-    sight: Sight,
-    errors: &mut Vec<FieldError>,
-) -> Vec<(&'a str, Type)> {
-    let mut types = Vec::new();
+/// Checks the variables, and says what expressions may name that know them. Each may name those before it.
+pub(super) fn variables(spec: &Value, sight: Sight, errors: &mut Vec<FieldError>) -> Environment {
+    let mut environment = sight.environment();
     for (index, variable) in spec.list("variables").iter().enumerate() {
         let at = |field: &str| format!("spec.variables[{index}].{field}");
         let (name, source) = (variable.text("name"), variable.text("expression"));
@@ -154,12 +149,12 @@ pub(super) fn variables<'a>(
             errors.push(FieldError::required(at("expression"), "expression is not specified"));
             continue;
         }
-        let compiled = expression(&at("expression"), source, &sight.environment(&types), &[]);
+        let compiled = expression(&at("expression"), source, &environment, &[]);
         let ty = compiled.as_ref().map_or(Type::Dyn, |program| simple(program.result()));
         errors.extend(compiled.err());
-        types.push((name, ty));
+        add_variable(&mut environment, name, ty);
     }
-    types
+    environment
 }
 
 fn validation(

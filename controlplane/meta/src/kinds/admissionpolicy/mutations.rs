@@ -16,9 +16,8 @@ const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 /// Checks the `spec` of a policy; its match conditions only `with_conditions`.
 pub(super) fn policy(spec: &Value, with_conditions: bool) -> Vec<FieldError> {
     let mut errors = common(spec, OPERATIONS, with_conditions);
-    let sight = Sight { params: spec.has("paramKind"), authorizer: true, patches: false };
-    let types = variables(spec, sight, &mut errors);
-    let environment = Sight { patches: true, ..sight }.environment(&types);
+    let sight = Sight { params: spec.has("paramKind"), authorizer: true };
+    let environment = variables(spec, sight, &mut errors).with_patches();
     for (index, one) in spec.list("mutations").iter().enumerate() {
         errors.extend(mutation(&format!("spec.mutations[{index}]"), one, &environment));
     }

@@ -93,6 +93,20 @@ PersistentVolumeClaimSpec AccessModes? Selector?LabelSelector Resources:VolumeRe
 VolumeResources Limits? Requests?
 TypedLocalObjectReference APIGroup? Kind Name
 TypedObjectReference APIGroup? Kind Name Namespace?
+PersistentVolumeSource GCEPersistentDisk?GCEPersistentDisk AWSElasticBlockStore?AWSElasticBlockStore HostPath?HostPathVolumeSource Glusterfs?GlusterfsPV NFS?NFS RBD?RBDPV Quobyte?Quobyte ISCSI?ISCSIPV FlexVolume?FlexVolumePV Cinder?CinderPV CephFS=cephfs?CephFSPV FC?FC Flocker?Flocker AzureFile?AzureFilePV VsphereVolume?Vsphere AzureDisk?AzureDisk PhotonPersistentDisk?Photon PortworxVolume?Portworx ScaleIO?ScaleIOPV Local?Local StorageOS=storageos?StorageOSPV CSI?CSIPV
+SecretReference Name Namespace
+ObjectReference Kind Namespace Name UID APIVersion ResourceVersion FieldPath
+GlusterfsPV EndpointsName=endpoints Path ReadOnly! EndpointsNamespace?
+RBDPV CephMonitors=monitors? RBDImage=image FSType RBDPool=pool RadosUser=user Keyring SecretRef?SecretReference ReadOnly!
+ISCSIPV TargetPortal IQN Lun# ISCSIInterface FSType ReadOnly! Portals? DiscoveryCHAPAuth=chapAuthDiscovery! SessionCHAPAuth=chapAuthSession! SecretRef?SecretReference InitiatorName?
+FlexVolumePV Driver FSType SecretRef?SecretReference ReadOnly! Options?
+CinderPV VolumeID FSType ReadOnly! SecretRef?SecretReference
+CephFSPV Monitors? Path User SecretFile SecretRef?SecretReference ReadOnly!
+AzureFilePV SecretName ShareName ReadOnly! SecretNamespace?
+ScaleIOPV Gateway System SecretRef?SecretReference SSLEnabled! ProtectionDomain StoragePool StorageMode VolumeName FSType ReadOnly!
+Local Path FSType?
+StorageOSPV VolumeName VolumeNamespace FSType ReadOnly! SecretRef?ObjectReference
+CSIPV Driver VolumeHandle ReadOnly! FSType VolumeAttributes? ControllerPublishSecretRef?SecretReference NodeStageSecretRef?SecretReference NodePublishSecretRef?SecretReference ControllerExpandSecretRef?SecretReference NodeExpandSecretRef?SecretReference
 Image Reference PullPolicy
 Container Name Image Command? Args? WorkingDir Ports*ContainerPort EnvFrom*EnvFromSource Env*EnvVar Resources:ResourceRequirements ResizePolicy*ContainerResizePolicy RestartPolicy? RestartPolicyRules*ContainerRestartRule VolumeMounts*VolumeMount VolumeDevices*VolumeDevice LivenessProbe?Probe ReadinessProbe?Probe StartupProbe?Probe Lifecycle?Lifecycle TerminationMessagePath TerminationMessagePolicy ImagePullPolicy SecurityContext?SecurityContext Stdin! StdinOnce! TTY!
 EphemeralContainer <Container> TargetContainerName
@@ -153,12 +167,27 @@ StatefulSetUpdateStrategy Type RollingUpdate?RollingUpdateStatefulSet
 RollingUpdateStatefulSet Partition# MaxUnavailable?
 PodDisruptionBudgetSpec MinAvailable? Selector?LabelSelector MaxUnavailable? UnhealthyPodEvictionPolicy?
 RoleRef APIGroup Kind Name
+FlowSchemaSpec PriorityLevelConfiguration:LocalObjectReference MatchingPrecedence# DistinguisherMethod?FlowDistinguisherMethod Rules*PolicyRulesWithSubjects
+FlowDistinguisherMethod Type
+PolicyRulesWithSubjects Subjects*FlowSubject ResourceRules*ResourcePolicyRule NonResourceRules*NonResourcePolicyRule
+FlowSubject Kind User?LocalObjectReference Group?LocalObjectReference ServiceAccount?ServiceAccountSubject
+ServiceAccountSubject Namespace Name
+ResourcePolicyRule Verbs? APIGroups? Resources? ClusterScope! Namespaces?
+NonResourcePolicyRule Verbs? NonResourceURLs=nonResourceURLs?
+PriorityLevelConfigurationSpec Type Limited?LimitedPriorityLevel Exempt?ExemptPriorityLevel
+LimitedPriorityLevel NominalConcurrencyShares# LimitResponse:LimitResponse LendablePercent? BorrowingLimitPercent?
+ExemptPriorityLevel NominalConcurrencyShares? LendablePercent?
+LimitResponse Type Queuing?QueuingConfiguration
+QueuingConfiguration Queues# HandSize# QueueLengthLimit#
 ServicePort Name Protocol AppProtocol? Port# TargetPort# NodePort#
 NodeAddress Type Address
 Taint Key Value Effect TimeAdded?
 ~LabelSelector MatchLabels? MatchExpressions*LabelSelectorRequirement
 ~LabelSelectorRequirement Key Operator Values?
 ~ObjectMeta Name GenerateName Namespace SelfLink UID ResourceVersion Generation# CreationTimestamp DeletionTimestamp DeletionGracePeriodSeconds? Labels? Annotations? OwnerReferences? Finalizers? ManagedFields?
+HorizontalPodAutoscalerBehavior ScaleUp?HPAScalingRules ScaleDown?HPAScalingRules
+HPAScalingRules StabilizationWindowSeconds? SelectPolicy? Policies*HPAScalingPolicy Tolerance?
+HPAScalingPolicy Type Value# PeriodSeconds#
 ";
 
 static STRUCTURES: LazyLock<BTreeMap<&'static str, Vec<Field>>> = LazyLock::new(|| {

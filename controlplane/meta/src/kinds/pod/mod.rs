@@ -7,6 +7,7 @@ pub(crate) mod check;
 mod container_check;
 pub(crate) mod defaults;
 mod env_check;
+mod ephemeral;
 pub(crate) mod placement_check;
 mod probe_check;
 pub(crate) mod resource_check;
@@ -14,7 +15,7 @@ pub(crate) mod resources;
 mod security_check;
 mod table;
 mod update_check;
-mod volume_check;
+pub(crate) mod volume_check;
 pub(crate) mod warning;
 
 use jiff::Timestamp;
@@ -24,6 +25,7 @@ use super::look::{Change, Look, bump_generation_if, same};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
+pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
 pub use resources::{amount, whole_pod};
 
 /// The rules of Pods.

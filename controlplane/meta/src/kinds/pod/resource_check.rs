@@ -66,7 +66,7 @@ fn may_overcommit(name: &str) -> bool {
 }
 
 /// The name of a resource that a container may have.
-fn container_resource(path: &str, name: &str) -> Vec<FieldError> {
+pub(crate) fn container_resource(path: &str, name: &str) -> Vec<FieldError> {
     let errors = check::qualified_name(path, name);
     if !errors.is_empty() {
         return errors;

@@ -11,6 +11,7 @@ use super::resources::amount;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
+use crate::kinds::persistentvolumeclaim::claim_spec;
 
 /// Every kind of volume in the order of Kubernetes' checks, with the text fields it must have.
 const SOURCES: &[(&str, &[&str])] = &[
@@ -20,7 +21,7 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("gcePersistentDisk", &["pdName"]),
     ("awsElasticBlockStore", &["volumeID"]),
     ("secret", &["secretName"]),
-    ("nfs", &["server", "path"]),
+    ("nfs", &[]),
     ("iscsi", &["targetPortal", "iqn"]),
     ("glusterfs", &["endpoints", "path"]),
     ("flocker", &[]),
@@ -41,7 +42,7 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("storageos", &["volumeName"]),
     ("projected", &[]),
     ("scaleIO", &["gateway", "system", "volumeName"]),
-    ("csi", &["driver"]),
+    ("csi", &[]),
     ("ephemeral", &[]),
     ("image", &["reference"]),
 ];
@@ -128,10 +129,7 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
             }
             errors
         }
-        "nfs" if !source.text("path").is_empty() && !source.text("path").starts_with('/') => {
-            let detail = "must be an absolute path";
-            vec![check::invalid(format!("{path}.path"), source.text("path"), detail)]
-        }
+        "nfs" => nfs(source, path),
         "downwardAPI" => {
             let mut errors = mode(source, "defaultMode", path);
             // Kubernetes leaves the index out of these paths.
@@ -150,7 +148,20 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     }
 }
 
-fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
+/// A volume from an NFS server.
+pub(crate) fn nfs(source: &Value, path: &str) -> Vec<FieldError> {
+    let missing = ["server", "path"].into_iter().filter(|field| source.text(field).is_empty());
+    let mut errors: Vec<_> =
+        missing.map(|field| FieldError::required(format!("{path}.{field}"), "")).collect();
+    if !source.text("path").starts_with('/') {
+        let detail = "must be an absolute path";
+        errors.push(check::invalid(format!("{path}.path"), source.text("path"), detail));
+    }
+    errors
+}
+
+/// A path of the node.
+pub(crate) fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
     let place = source.text("path");
     if place.is_empty() {
         return vec![FieldError::required(format!("{path}.path"), "")];
@@ -307,16 +318,29 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
 }
 
 fn csi(source: &Value, path: &str) -> Vec<FieldError> {
-    let driver = source.text("driver");
-    let path = format!("{path}.driver");
+    let mut errors = driver_name(source.text("driver"), &format!("{path}.driver"));
+    if source.has("nodePublishSecretRef") {
+        match source.get_or_null("nodePublishSecretRef").text("name") {
+            "" => {
+                errors.push(FieldError::required(format!("{path}.nodePublishSecretRef.name"), ""));
+            }
+            name => errors.extend(check::dns_subdomain(&format!("{path}.name"), name)),
+        }
+    }
+    errors
+}
+
+/// The name of a CSI driver.
+pub(crate) fn driver_name(driver: &str, path: &str) -> Vec<FieldError> {
     if driver.is_empty() {
-        return Vec::new();
+        return vec![FieldError::required(path, "")];
     }
     let mut errors = Vec::new();
     if driver.len() > crate::name::LABEL_LENGTH_MAX {
-        errors.push(check::too_long(&path, crate::name::LABEL_LENGTH_MAX));
+        errors.push(check::too_long(path, crate::name::LABEL_LENGTH_MAX));
     }
-    errors.extend(check::dns_subdomain(&path, &driver.to_lowercase()));
+    let texts = crate::name::dns1123_subdomain(&driver.to_lowercase());
+    errors.extend(check::texts(path, driver, texts));
     errors
 }
 
@@ -325,16 +349,10 @@ fn ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
     if !source.has("volumeClaimTemplate") {
         return vec![FieldError::required(path, "")];
     }
-    let spec = source.get_or_null("volumeClaimTemplate").get_or_null("spec");
-    let mut errors = Vec::new();
-    if spec.list("accessModes").is_empty() {
-        let detail = "at least 1 access mode is required";
-        errors.push(FieldError::required(format!("{path}.spec.accessModes"), detail));
-    }
-    if !spec["resources"]["requests"].has("storage") {
-        let path = format!("{path}.spec.resources[storage]");
-        errors.push(FieldError::required(path, ""));
-    }
+    let template = source.get_or_null("volumeClaimTemplate");
+    let metadata = template.get_or_null("metadata");
+    let mut errors = check::labels(&format!("{path}.metadata.labels"), metadata, "labels");
+    errors.extend(claim_spec(template.get_or_null("spec"), &format!("{path}.spec")));
     errors
 }
 
@@ -355,7 +373,7 @@ pub(super) fn no_tokens(spec: &Value) -> Vec<FieldError> {
 }
 
 /// A path that does not step back.
-pub(super) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
+pub(crate) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
     if value.split('/').any(|part| part == "..") {
         return vec![check::invalid(path, value, "must not contain '..'")];
     }

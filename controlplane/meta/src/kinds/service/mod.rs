@@ -79,6 +79,9 @@ impl Strategy for Service {
         drop_what_the_type_lost(spec, before);
         keep_what_was_allocated(spec, before);
         default_families(spec);
+        if spec.text("type") != "LoadBalancer" {
+            object.child("status").put("loadBalancer", json!({}));
+        }
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {

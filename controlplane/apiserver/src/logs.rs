@@ -3,26 +3,18 @@
 //! Owns: which container, which node, and the words when there is nothing to fetch. Must not know:
 //! log files. A newcomer's trap: a pod without a node is no error but an answer without content.
 
-mod node;
-
-use std::net::IpAddr;
-use std::sync::Arc;
-
 use http::StatusCode;
+use kijabi_base::tasks::Shutdown;
 use kijabi_meta::field::FieldError;
 use serde_json::Value;
 
-use crate::admission::{ObjectAt, Objects};
 use crate::body;
+use crate::connect::websocket;
 use crate::exchange::{self, ApiRequest, Response};
-use crate::pki::Pki;
+use crate::nodes::{self, Nodes};
 use crate::request::{Query, RequestInfo};
 use crate::status::{ApiError, GroupResource};
-use crate::tls::TlsError;
-use node::{Agent, NodeClient};
 
-/// The agent's port if the node does not say.
-const AGENT_PORT: u64 = 10_250;
 // Differs from Kubernetes: the agent's certificate is always verified, also when
 // `insecureSkipTLSVerifyBackend` is asked for.
 /// The options that the agent is told.
@@ -38,32 +30,29 @@ const OPTIONS: [&str; 8] = [
 ];
 
 /// Fetches logs.
+#[derive(Debug)]
 pub struct Logs {
-    objects: Arc<dyn Objects>,
-    nodes: NodeClient,
-    allow_loopback: bool,
-}
-
-impl std::fmt::Debug for Logs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Logs").finish_non_exhaustive()
-    }
+    nodes: Nodes,
+    shutdown: Shutdown,
 }
 
 impl Logs {
-    /// Logs of the pods in `objects`, fetched with the certificate of `pki`.
-    pub fn new(
-        objects: Arc<dyn Objects>,
-        pki: &Pki,
-        allow_loopback: bool,
-    ) -> Result<Self, TlsError> {
-        Ok(Self { objects, nodes: NodeClient::new(pki)?, allow_loopback })
+    /// Logs of the pods on `nodes`, which end with `shutdown`.
+    pub fn new(nodes: Nodes, shutdown: Shutdown) -> Self {
+        Self { nodes, shutdown }
     }
 
     /// Answers a request for a log.
     pub async fn answer(&self, request: ApiRequest) -> Response {
-        let ApiRequest { info, .. } = request;
-        self.fetch(&info).await.unwrap_or_else(|error| exchange::error(&error))
+        let ApiRequest { info, headers, upgrade, .. } = request;
+        let fetched = self.fetch(&info).await;
+        let answered = match upgrade.filter(|_| websocket::is_asked(&headers)) {
+            Some(client) => {
+                fetched.and_then(|log| websocket::send(&headers, client, log, &self.shutdown))
+            }
+            None => fetched,
+        };
+        answered.unwrap_or_else(|error| exchange::error(&error))
     }
 
     async fn fetch(&self, info: &RequestInfo) -> Result<Response, ApiError> {
@@ -71,7 +60,7 @@ impl Logs {
             return Err(ApiError::method_not_allowed());
         }
         check_options(&info.query, &info.name)?;
-        let pod = self.object("pods", &info.namespace, &info.name).await?;
+        let pod = self.nodes.object("pods", &info.namespace, &info.name).await?;
         let container = choose_container(&pod, info.query.get("container").unwrap_or_default())?;
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
@@ -79,14 +68,17 @@ impl Logs {
             response.headers_mut().remove(http::header::CONTENT_TYPE);
             return Ok(response);
         }
-        let node = self.object("nodes", "", node_name).await?;
-        let agent = self.agent_of(&node, node_name)?;
-        let path = format!("/containerLogs/{}/{}/{container}", info.namespace, info.name);
-        let answer = self.nodes.get(&agent, &path, &options(&info.query)).await;
+        let agent = self.nodes.agent(node_name).await?;
+        let mut target = format!("/containerLogs/{}/{}/{container}", info.namespace, info.name);
+        let options = options(&info.query);
+        if !options.is_empty() {
+            target = format!("{target}?{options}");
+        }
+        let answer = self.nodes.get(&agent, &target).await;
         let answer = answer.map_err(|error| ApiError::generic(error.to_string()))?;
         let status = answer.status();
         if !status.is_success() {
-            let text = node::read_error(answer).await;
+            let text = nodes::read_error(answer).await;
             return Err(ApiError::from_backend(
                 status.as_u16(),
                 GroupResource::new("", "pods/log"),
@@ -95,35 +87,6 @@ impl Logs {
             ));
         }
         Ok(streamed(answer))
-    }
-
-    async fn object(
-        &self,
-        plural: &str,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Arc<Value>, ApiError> {
-        let at = ObjectAt { group: "", plural, namespace, name };
-        let found = self.objects.get_live(at).await?;
-        found.ok_or_else(|| ApiError::not_found(GroupResource::new("", plural), name))
-    }
-
-    fn agent_of(&self, node: &Value, name: &str) -> Result<Agent, ApiError> {
-        let addresses = node["status"]["addresses"].as_array();
-        let internal = addresses
-            .into_iter()
-            .flatten()
-            .filter(|one| one["type"] == "InternalIP")
-            .find_map(|one| one["address"].as_str()?.parse::<IpAddr>().ok());
-        let Some(address) = internal else {
-            let text =
-                format!("no preferred addresses found; known addresses: [] of node {name:?}");
-            return Err(ApiError::generic(text));
-        };
-        let said = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
-        let port = said.filter(|port| *port != 0).unwrap_or(AGENT_PORT);
-        let port = u16::try_from(port).map_err(|_| ApiError::generic("invalid node port"))?;
-        Ok(Agent { address, port, allow_loopback: self.allow_loopback })
     }
 }
 
@@ -179,7 +142,7 @@ fn check_options(query: &Query, name: &str) -> Result<(), ApiError> {
 }
 
 /// The container that is meant: the named one, or the only one.
-fn choose_container(pod: &Value, asked: &str) -> Result<String, ApiError> {
+pub(crate) fn choose_container(pod: &Value, asked: &str) -> Result<String, ApiError> {
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().into_iter().flatten();
         containers.filter_map(|one| one["name"].as_str().map(str::to_owned)).collect()

@@ -1,0 +1,188 @@
+//! Addresses of load balancers for which this node answers on its local network.
+//!
+//! Owns: a device that has exactly those addresses; the kernel answers ARP for all that it has, on
+//! whichever device it is asked. Must not know: who chose the node; an annotation of the service says
+//! it. Where the connections go is the proxy's affair.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Service;
+use kijabi_base::clock;
+use kijabi_base::tasks::Shutdown;
+use kijabi_client::ANNOUNCED_BY;
+use tokio::net::UdpSocket;
+
+use crate::Error;
+use crate::command::command;
+use crate::services::Directory;
+
+/// Between two looks at what has changed.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How often the device is looked at though nothing changed.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// Seconds for which the kernel has an address: some looks.
+const LIFETIME: &str = "150";
+/// How often neighbours are told of a new address, and the pause between.
+const TOLD: u32 = 3;
+const TOLD_EVERY: Duration = Duration::from_secs(1);
+/// The port for packets that nobody reads (RFC 863).
+const DISCARD: u16 = 9;
+
+/// The addresses of one node.
+#[derive(Debug)]
+pub(crate) struct Balancers {
+    pub(crate) node: String,
+    /// The name of the device; it is made when it is needed.
+    pub(crate) device: String,
+    pub(crate) directory: Directory,
+}
+
+// === impl Balancers ===
+
+impl Balancers {
+    /// Keeps the addresses until the shutdown. They stay for a moment then, as connections do.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let changes = self.directory.changes();
+        tokio::select! {
+            () = shutdown.wait() => return,
+            () = self.directory.wait_synced() => {}
+        }
+        let (mut known, mut look_at) = (None, clock::now());
+        loop {
+            let _ = changes.take();
+            let (wanted, now) = (self.wanted(), clock::now());
+            let outcome = if known.as_ref() != Some(&wanted) || now >= look_at {
+                look_at = now + LOOK_EVERY;
+                self.set(&wanted).await
+            } else {
+                Ok(Vec::new())
+            };
+            known = outcome.is_ok().then_some(wanted);
+            match outcome {
+                Ok(new) if !new.is_empty() => {
+                    tracing::info!(addresses = ?new, "this node answers for load balancers");
+                    tokio::select! {
+                        () = shutdown.wait() => return,
+                        () = tell(&new) => {}
+                    }
+                }
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%error, "load balancers' addresses are not set"),
+            }
+            tokio::select! {
+                () = shutdown.wait() => return,
+                () = changes.wait() => tokio::time::sleep(PAUSE).await,
+                () = tokio::time::sleep_until(look_at) => {}
+            }
+        }
+    }
+
+    fn wanted(&self) -> BTreeSet<Ipv4Addr> {
+        let services = self.directory.services.all();
+        services.iter().flat_map(|service| announced(service, &self.node)).collect()
+    }
+
+    /// Makes the device have exactly these addresses. The answer is which of them are new.
+    async fn set(&self, wanted: &BTreeSet<Ipv4Addr>) -> Result<Vec<Ipv4Addr>, Error> {
+        let device = self.device.as_str();
+        let listed =
+            command("ip").args(["-4", "-o", "address", "show", "dev", device]).output().await;
+        let listed = listed.map_err(Error::file("ip"))?;
+        if !listed.status.success() {
+            if wanted.is_empty() {
+                return Ok(Vec::new());
+            }
+            ip(&["link", "add", device, "type", "bridge"]).await?;
+            ip(&["link", "set", device, "up"]).await?;
+        }
+        let present = addresses_in(&String::from_utf8_lossy(&listed.stdout));
+        for address in present.difference(wanted) {
+            ip(&["address", "delete", &format!("{address}/32"), "dev", device]).await?;
+        }
+        let new: Vec<Ipv4Addr> = wanted.difference(&present).copied().collect();
+        // The kernel drops what no agent renews: another node answers then.
+        for address in wanted {
+            let address = format!("{address}/32");
+            let (valid, preferred) = (["valid_lft", LIFETIME], ["preferred_lft", LIFETIME]);
+            let what = ["address", "replace", &address, "dev", device];
+            ip(&[&what[..], &valid, &preferred].concat()).await?;
+        }
+        Ok(new)
+    }
+}
+
+/// The addresses of a service for which `node` answers.
+fn announced(service: &Service, node: &str) -> Vec<Ipv4Addr> {
+    let by = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOUNCED_BY));
+    let is_balancer =
+        service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+    if !is_balancer || by.map(String::as_str) != Some(node) {
+        return Vec::new();
+    }
+    let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
+    let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
+    ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
+}
+
+/// The addresses in what `ip -o address` prints.
+fn addresses_in(text: &str) -> BTreeSet<Ipv4Addr> {
+    let of_line = |line: &str| {
+        let mut words = line.split_whitespace().skip_while(|word| *word != "inet");
+        words.nth(1)?.split('/').next()?.parse().ok()
+    };
+    text.lines().filter_map(of_line).collect()
+}
+
+async fn ip(arguments: &[&str]) -> Result<(), Error> {
+    let output = command("ip").args(arguments).output().await.map_err(Error::file("ip"))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(Error::Command {
+        command: format!("ip {}", arguments.join(" ")),
+        reason: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    })
+}
+
+/// Lets neighbours know where the addresses are now. Whoever looks for a neighbour says who he is
+/// himself, to all; so the node looks for some, from these addresses.
+async fn tell(addresses: &[Ipv4Addr]) {
+    for round in 0..TOLD {
+        for address in addresses {
+            let Ok(socket) = UdpSocket::bind((*address, 0)).await else { continue };
+            // Others each time: the kernel does not ask for those that it knows.
+            let near = u32::from(*address) ^ (1 + (round * 37) % 127);
+            let _ = socket.send_to(&[0], (Ipv4Addr::from(near), DISCARD)).await;
+        }
+        tokio::time::sleep(TOLD_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_node_that_is_named_answers() {
+        let service = |type_: &str| {
+            serde_json::from_value(json!({"metadata": {"annotations": {ANNOUNCED_BY: "here"}},
+                "spec": {"type": type_}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}))
+            .unwrap()
+        };
+        assert_eq!(announced(&service("LoadBalancer"), "here"), [Ipv4Addr::new(192, 0, 2, 7)]);
+        assert!(announced(&service("LoadBalancer"), "there").is_empty());
+        assert!(announced(&service("ClusterIP"), "here").is_empty());
+    }
+
+    #[test]
+    fn addresses_are_read_as_ip_prints_them() {
+        let text = "7: kjl1    inet 192.0.2.7/32 scope global kjl1\\       valid_lft forever\n\
+                    7: kjl1    inet 192.0.2.9/32 scope global kjl1\\       valid_lft forever\n";
+        let wanted = [Ipv4Addr::new(192, 0, 2, 7), Ipv4Addr::new(192, 0, 2, 9)];
+        assert_eq!(addresses_in(text), wanted.into());
+        assert!(addresses_in("").is_empty());
+    }
+}

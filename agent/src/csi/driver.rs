@@ -1,0 +1,113 @@
+//! One CSI driver on this node: what it can do, and calls to it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use prost::Message;
+use tonic::transport::{Endpoint, Uri};
+
+use super::wire::{
+    Capabilities, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo, Nothing, PublishVolume, STAGES, Stage,
+    Undo,
+};
+use crate::limits::CSI_CALL_MAX;
+
+/// A driver that has registered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Driver {
+    pub(crate) name: String,
+    socket: PathBuf,
+    /// What it calls this node.
+    pub(crate) node_id: String,
+    /// Most volumes on this node; 0: it does not say.
+    pub(crate) volumes_max: i64,
+    /// Where the node is, as the driver sees it.
+    pub(crate) topology: BTreeMap<String, String>,
+    can: Vec<i32>,
+}
+
+impl Driver {
+    /// Asks the driver behind a socket what it is like here.
+    pub(crate) async fn meet(name: String, socket: PathBuf) -> Result<Self, String> {
+        let info: NodeInfo = call(&socket, "/csi.v1.Node/NodeGetInfo", Nothing {}).await?;
+        let path = "/csi.v1.Node/NodeGetCapabilities";
+        let answer: Capabilities = call(&socket, path, Nothing {}).await?;
+        let can = answer.capabilities.iter().filter_map(|one| Some(one.rpc?.kind)).collect();
+        let topology = info.accessible_topology.unwrap_or_default().segments.into_iter().collect();
+        let volumes_max = info.max_volumes_per_node;
+        Ok(Self { name, socket, node_id: info.node_id, volumes_max, topology, can })
+    }
+
+    /// Whether a volume is first made ready for the node, then for each pod.
+    pub(crate) fn stages(&self) -> bool {
+        self.can.contains(&STAGES)
+    }
+
+    /// Whether it gives volumes to a pod's group by itself.
+    pub(crate) fn mounts_for_group(&self) -> bool {
+        self.can.contains(&MOUNTS_FOR_GROUP)
+    }
+
+    /// Whether it tells a volume for one pod from one for one node.
+    pub(crate) fn knows_one_pod(&self) -> bool {
+        self.can.contains(&KNOWS_ONE_POD)
+    }
+
+    pub(crate) async fn stage(&self, request: Stage) -> Result<(), String> {
+        self.ask("/csi.v1.Node/NodeStageVolume", request).await
+    }
+
+    pub(crate) async fn unstage(&self, request: Undo) -> Result<(), String> {
+        self.ask("/csi.v1.Node/NodeUnstageVolume", request).await
+    }
+
+    pub(crate) async fn publish(&self, request: PublishVolume) -> Result<(), String> {
+        self.ask("/csi.v1.Node/NodePublishVolume", request).await
+    }
+
+    pub(crate) async fn unpublish(&self, request: Undo) -> Result<(), String> {
+        self.ask("/csi.v1.Node/NodeUnpublishVolume", request).await
+    }
+
+    async fn ask<Q>(&self, path: &'static str, request: Q) -> Result<(), String>
+    where
+        Q: Message + Default + 'static,
+    {
+        call::<Q, Nothing>(&self.socket, path, request).await.map(drop)
+    }
+}
+
+/// Calls a plugin behind a socket. Each call has a connection of its own: a driver may be replaced at any
+/// time.
+pub(super) async fn call<Q, A>(socket: &Path, path: &'static str, request: Q) -> Result<A, String>
+where
+    Q: Message + Default + 'static,
+    A: Message + Default + 'static,
+{
+    let place = socket.to_owned();
+    let connector = tower::service_fn(move |_: Uri| {
+        let place = place.clone();
+        async move { tokio::net::UnixStream::connect(place).await.map(TokioIo::new) }
+    });
+    let ask = async {
+        let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
+        let channel = endpoint.connect_with_connector(connector).await;
+        let channel = channel.map_err(|error| format!("{}: {error}", socket.display()))?;
+        let mut client = tonic::client::Grpc::new(channel);
+        client.ready().await.map_err(|error| error.to_string())?;
+        let codec = tonic_prost::ProstCodec::<Q, A>::default();
+        let path = http::uri::PathAndQuery::from_static(path);
+        let answer = client.unary(tonic::Request::new(request), path, codec).await;
+        answer.map(tonic::Response::into_inner).map_err(|status| {
+            format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+        })
+    };
+    let outcome = tokio::time::timeout(CSI_CALL_MAX, ask).await;
+    outcome.unwrap_or_else(|_| {
+        Err("rpc error: code = DeadlineExceeded desc = context deadline exceeded".to_owned())
+    })
+}
+
+const CONNECT_MAX: Duration = Duration::from_secs(10);

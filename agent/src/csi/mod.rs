@@ -1,0 +1,252 @@
+//! The CSI drivers of this node: found by the sockets that they put into the plugin registry, and told of
+//! in the node's CSINode.
+//!
+//! Owns: who has registered. Must not know: volumes (`volume/csi.rs`). A driver that is replaced has a new
+//! socket of the same name, so sockets are known by when they were made, too.
+
+mod driver;
+pub(crate) mod wire;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks::Shutdown;
+use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
+use parking_lot::{Mutex, RwLock};
+use serde_json::json;
+
+pub(crate) use self::driver::Driver;
+use self::driver::call;
+use self::wire::{Nothing, PluginInfo, RegistrationStatus};
+use crate::limits::CSI_DRIVERS_MAX;
+use crate::node::is_reason;
+
+/// How often the registry is looked at.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Wait before a plugin that could not be registered is asked again.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
+const NODE_ID_NOTE: &str = "csi.volume.kubernetes.io/nodeid";
+
+/// The drivers of a node. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Drivers {
+    root: PathBuf,
+    node: Arc<str>,
+    known: Arc<RwLock<BTreeMap<String, Arc<Driver>>>>,
+    turns: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
+}
+
+/// When a socket was made: seconds and nanoseconds.
+type Made = (i64, i64);
+
+/// A socket in the registry.
+struct Plugin {
+    made: Made,
+    /// The driver behind it, once it is registered.
+    driver: Option<String>,
+    ask_at: Instant,
+}
+
+impl Drivers {
+    /// The drivers that find each other below `root` (the kubelet's `--root-dir`).
+    pub(crate) fn new(root: PathBuf, node: &str) -> Self {
+        Self { root, node: node.into(), known: Arc::default(), turns: Arc::default() }
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(crate) fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// The driver of this name.
+    pub(crate) fn get(&self, name: &str) -> Result<Arc<Driver>, String> {
+        let found = self.known.read().get(name).cloned();
+        found.ok_or_else(|| {
+            format!("driver name {name} not found in the list of registered CSI drivers")
+        })
+    }
+
+    /// Waits until nobody else mounts a volume or gives it back: what one pod undoes for the node, another
+    /// may just have found done.
+    pub(crate) async fn turn(&self, volume: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|_, it| Arc::strong_count(it) > 1);
+            turns.entry(volume.to_owned()).or_default().clone()
+        };
+        turn.lock_owned().await
+    }
+
+    /// Registers drivers as they come and go, until `shutdown`.
+    /// The CSINode is kept if there is a client.
+    pub(crate) async fn run(self, client: Option<kube::Client>, shutdown: Shutdown) {
+        for folder in ["plugins", "plugins_registry", "pods"] {
+            if let Err(error) = std::fs::create_dir_all(self.root.join(folder)) {
+                tracing::warn!(%error, folder, "there will be no CSI drivers on this node");
+                return;
+            }
+        }
+        let mut plugins = BTreeMap::new();
+        let mut is_told = false;
+        let work = async {
+            loop {
+                is_told &= !self.look(&mut plugins).await;
+                if let Some(client) = client.as_ref().filter(|_| !is_told) {
+                    match self.tell(client).await {
+                        Ok(()) => is_told = true,
+                        Err(error) => tracing::debug!(%error, "the CSINode is not up to date"),
+                    }
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = work => {}
+        }
+    }
+
+    /// Looks for sockets that came or went. True if the drivers are others now.
+    async fn look(&self, plugins: &mut BTreeMap<PathBuf, Plugin>) -> bool {
+        let sockets = sockets(&self.root.join("plugins_registry"));
+        let is_gone = |path: &PathBuf, plugin: &Plugin| sockets.get(path) != Some(&plugin.made);
+        let gone: Vec<_> = plugins
+            .iter()
+            .filter(|(path, one)| is_gone(path, one))
+            .map(|(it, _)| it.clone())
+            .collect();
+        let mut is_changed = false;
+        for path in gone {
+            if let Some(name) = plugins.remove(&path).and_then(|plugin| plugin.driver) {
+                tracing::info!(driver = name, "the CSI driver is gone");
+                is_changed |= self.known.write().remove(&name).is_some();
+            }
+        }
+        for (path, made) in sockets {
+            let now = clock::now();
+            let is_due =
+                plugins.get(&path).is_none_or(|one| one.driver.is_none() && one.ask_at <= now);
+            if !is_due || plugins.len() >= CSI_DRIVERS_MAX {
+                continue;
+            }
+            let driver = match self.register(&path).await {
+                Ok(driver) => driver,
+                Err(error) => {
+                    tracing::warn!(socket = %path.display(), error, "the plugin is not registered");
+                    None
+                }
+            };
+            is_changed |= driver.is_some();
+            plugins.insert(path, Plugin { made, driver, ask_at: now + ASK_AGAIN });
+        }
+        is_changed
+    }
+
+    /// Registers what is behind a socket, if it is a CSI driver.
+    async fn register(&self, socket: &Path) -> Result<Option<String>, String> {
+        let info: PluginInfo =
+            call(socket, "/pluginregistration.Registration/GetInfo", Nothing {}).await?;
+        if info.kind != "CSIPlugin" {
+            return Ok(None);
+        }
+        let outcome = self.meet(socket, &info).await;
+        let status = RegistrationStatus {
+            plugin_registered: outcome.is_ok(),
+            error: outcome.clone().err().unwrap_or_default(),
+        };
+        let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
+        call::<_, Nothing>(socket, path, status).await?;
+        outcome.map(|()| Some(info.name))
+    }
+
+    async fn meet(&self, socket: &Path, info: &PluginInfo) -> Result<(), String> {
+        if !info
+            .supported_versions
+            .iter()
+            .any(|version| version.trim_start_matches('v').starts_with("1."))
+        {
+            let versions = info.supported_versions.join(", ");
+            return Err(format!("the versions {versions} of CSI are not supported by this node"));
+        }
+        let endpoint = if info.endpoint.is_empty() {
+            socket.to_owned()
+        } else {
+            PathBuf::from(&info.endpoint)
+        };
+        let driver = Driver::meet(info.name.clone(), endpoint).await?;
+        tracing::info!(driver = info.name, node = driver.node_id, "a CSI driver has registered");
+        self.known.write().insert(info.name.clone(), Arc::new(driver));
+        Ok(())
+    }
+
+    /// Brings the CSINode up to date, and what the Node says of drivers.
+    async fn tell(&self, client: &kube::Client) -> kube::Result<()> {
+        let known: Vec<_> = self.known.read().values().cloned().collect();
+        let nodes: Api<Node> = Api::all(client.clone());
+        let ids: BTreeMap<_, _> = known.iter().map(|one| (&one.name, &one.node_id)).collect();
+        let labels: BTreeMap<_, _> = known.iter().flat_map(|one| one.topology.clone()).collect();
+        let note = if ids.is_empty() { json!(null) } else { json!(json!(ids).to_string()) };
+        let patch = json!({"metadata": {"labels": labels, "annotations": {NODE_ID_NOTE: note}}});
+        let node = nodes.patch(&self.node, &PatchParams::default(), &Patch::Merge(patch)).await?;
+        let spec = CSINodeSpec { drivers: known.iter().map(|one| described(one)).collect() };
+        let all: Api<CSINode> = Api::all(client.clone());
+        match all.get_opt(&self.node).await? {
+            Some(there) if there.spec == spec => Ok(()),
+            Some(there) => {
+                let changed = CSINode { spec, ..there };
+                all.replace(&self.node, &PostParams::default(), &changed).await.map(drop)
+            }
+            None => {
+                let metadata = ObjectMeta {
+                    name: Some(self.node.to_string()),
+                    // It goes with its Node.
+                    owner_references: Some(vec![OwnerReference {
+                        api_version: "v1".to_owned(),
+                        kind: "Node".to_owned(),
+                        name: self.node.to_string(),
+                        uid: node.metadata.uid.unwrap_or_default(),
+                        ..OwnerReference::default()
+                    }]),
+                    ..ObjectMeta::default()
+                };
+                let made = CSINode { metadata, spec };
+                match all.create(&PostParams::default(), &made).await {
+                    Err(error) if is_reason(&error, "AlreadyExists") => Ok(()),
+                    outcome => outcome.map(drop),
+                }
+            }
+        }
+    }
+}
+
+fn described(driver: &Driver) -> CSINodeDriver {
+    let count = i32::try_from(driver.volumes_max).ok().filter(|count| *count > 0);
+    let keys: Vec<_> = driver.topology.keys().cloned().collect();
+    CSINodeDriver {
+        name: driver.name.clone(),
+        node_id: driver.node_id.clone(),
+        allocatable: count.map(|count| VolumeNodeResources { count: Some(count) }),
+        topology_keys: Some(keys).filter(|keys| !keys.is_empty()),
+    }
+}
+
+/// The sockets in a folder, and when each was made.
+fn sockets(folder: &Path) -> BTreeMap<PathBuf, Made> {
+    use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let socket = |entry: std::fs::DirEntry| {
+        let about = entry.metadata().ok().filter(|about| about.file_type().is_socket())?;
+        Some((entry.path(), (about.mtime(), about.mtime_nsec())))
+    };
+    entries.filter_map(socket).collect()
+}

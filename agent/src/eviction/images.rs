@@ -1,0 +1,148 @@
+//! Removes images that no container uses when the disk fills up.
+//!
+//! Owns: which images go, and when. Must not know: pods. One that has just been fetched stays a while: its
+//! container may be about to start.
+// Differs from Kubernetes: images that were imported, not pulled, are kept, since nobody could fetch them
+// again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
+
+use crate::pod::Shared;
+use crate::runtime::{Image, PodRecord};
+
+/// How often it is looked (the kubelet's).
+const LOOK_EVERY: Duration = Duration::from_secs(300);
+/// How long an image is kept at least after it was seen first (the kubelet's).
+const AGE_MIN: Duration = Duration::from_secs(120);
+/// Percent of the disk in use from which images go, and down to which (the kubelet's).
+const HIGH: u64 = 85;
+/// See [`HIGH`].
+const LOW: u64 = 80;
+
+/// When each image was last in use, or seen first, by id.
+#[derive(Debug)]
+pub(super) struct Images {
+    used: BTreeMap<String, Instant>,
+    looked: Instant,
+}
+
+impl Default for Images {
+    fn default() -> Self {
+        Self { used: BTreeMap::new(), looked: clock::now() }
+    }
+}
+
+/// Bytes to be freed so that the disk is as empty as it should be; none if it is not full.
+fn excess(used: u64, available: u64) -> Option<u64> {
+    let all = used + available;
+    (used * 100 >= all * HIGH && all > 0).then(|| used.saturating_sub(all / 100 * LOW))
+}
+
+impl Images {
+    /// Looks at the disk if it is time to, and frees some of it if it is full.
+    pub(super) async fn look(&mut self, shared: &Shared, data: &Path) {
+        if self.looked.elapsed() < LOOK_EVERY {
+            return;
+        }
+        self.looked = clock::now();
+        let Ok(disk) = rustix::fs::statvfs(data) else { return };
+        let used = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
+        let wanted = excess(used, disk.f_bavail * disk.f_frsize).unwrap_or(0);
+        // Also notes which images are in use.
+        self.free(shared, wanted).await;
+    }
+
+    /// Removes unused images, those first that were not used for the longest time, until `wanted` bytes
+    /// are free. The answer is how many became free.
+    pub(super) async fn free(&mut self, shared: &Shared, wanted: u64) -> u64 {
+        let (images, pods) = (shared.runtime.images().await, shared.runtime.list().await);
+        let (Ok(images), Ok(pods)) = (images, pods) else { return 0 };
+        if self.used.is_empty() {
+            // What was there before this agent is not new.
+            let before = clock::now().checked_sub(AGE_MIN).unwrap_or_else(clock::now);
+            self.unused(images.clone(), &pods, before);
+        }
+        let mut freed = 0;
+        for image in self.unused(images, &pods, clock::now()) {
+            if freed >= wanted {
+                break;
+            }
+            match shared.runtime.remove_image(&image.id).await {
+                Ok(()) => freed += image.size,
+                Err(error) => tracing::debug!(image = image.id, %error, "an image stays"),
+            }
+        }
+        if freed > 0 {
+            tracing::info!(bytes = freed, "removed images that nobody used");
+        }
+        freed
+    }
+
+    /// The images that may go, in that order.
+    fn unused(
+        &mut self,
+        images: Vec<Image>,
+        pods: &BTreeMap<String, PodRecord>,
+        now: Instant,
+    ) -> Vec<Image> {
+        let containers = pods.values().flat_map(|pod| &pod.observed.containers);
+        let named: BTreeSet<&str> =
+            containers.flat_map(|it| [it.image.as_str(), it.image_id.as_str()]).collect();
+        let is_used = |it: &Image| {
+            let names = it.tags.iter().chain(&it.digests).chain(std::iter::once(&it.id));
+            names.into_iter().any(|name| named.contains(name.as_str()))
+        };
+        self.used.retain(|id, _| images.iter().any(|it| it.id == *id));
+        for image in &images {
+            let at = self.used.entry(image.id.clone()).or_insert(now);
+            if is_used(image) {
+                *at = now;
+            }
+        }
+        let age = |it: &Image| self.used.get(&it.id).map_or(Duration::ZERO, |at| now - *at);
+        let may_go = |it: &Image| {
+            !it.is_pinned && !is_used(it) && !it.digests.is_empty() && age(it) >= AGE_MIN
+        };
+        let mut unused: Vec<Image> = images.into_iter().filter(may_go).collect();
+        unused.sort_by_key(|it| std::cmp::Reverse(age(it)));
+        unused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::{Container, Observed};
+
+    #[test]
+    fn a_disk_that_is_full_is_to_have_a_fifth_free() {
+        assert_eq!(excess(84, 16), None);
+        assert_eq!(excess(9_000, 1_000), Some(1_000));
+        assert_eq!(excess(0, 0), None);
+    }
+
+    #[test]
+    fn the_image_that_was_not_used_for_longest_goes_first() {
+        let image = |id: &str, is_pulled: bool| Image {
+            id: id.to_owned(),
+            digests: if is_pulled { vec![format!("x@{id}")] } else { Vec::new() },
+            ..Image::default()
+        };
+        let all = || {
+            vec![image("new", true), image("old", true), image("used", true), image("own", false)]
+        };
+        let container = Container { image_id: "used".to_owned(), ..Container::default() };
+        let observed = Observed { containers: vec![container], ..Observed::default() };
+        let pods =
+            BTreeMap::from([("u".to_owned(), PodRecord { observed, ..PodRecord::default() })]);
+        let (mut images, start) = (Images::default(), clock::now());
+        images.unused(vec![image("old", true)], &pods, start);
+        assert!(images.unused(all(), &pods, start + AGE_MIN / 2).is_empty());
+        let unused = images.unused(all(), &pods, start + AGE_MIN * 2);
+        assert_eq!(unused.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["old", "new"]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Ends pods before the node runs out of memory, disk or processes, and pods that write more than they may.
+//!
+//! Owns: when it is looked, and orders to pods' workers. Must not know: how a worker ends its pod. One
+//! pod goes at a time; then it is looked again, since what it gives back may be enough.
+
+mod images;
+pub(crate) mod plan;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use kijabi_base::tasks::Shutdown;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::images::Images;
+use self::plan::{Candidate, Starved};
+use crate::events::Kind;
+use crate::node::machine::{MEMORY_LEFT_MIN, Pressure, memory_left};
+use crate::pod::Shared;
+
+/// How often it is looked (the kubelet's).
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Time for a pod to end when the node is short of something, and when it has written too much.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Why a pod has to go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// A sentence.
+    pub message: String,
+    /// Whether it goes for the node's sake, not for its own doing.
+    pub is_disruption: bool,
+    /// How long it may take.
+    pub grace: Duration,
+}
+
+/// How a pod's worker is woken, and what it was told.
+type Worker = (Arc<Notify>, Option<Order>);
+
+/// The orders to the workers of pods, by uid.
+#[derive(Debug, Default)]
+pub struct Orders(Mutex<BTreeMap<String, Worker>>);
+
+impl Orders {
+    /// Notes a pod's worker.
+    pub(crate) fn register(&self, uid: &str, wake: &Arc<Notify>) {
+        self.0.lock().insert(uid.to_owned(), (wake.clone(), None));
+    }
+
+    /// Forgets a pod that is gone.
+    pub(crate) fn forget(&self, uid: &str) {
+        self.0.lock().remove(uid);
+    }
+
+    /// What a worker was told.
+    pub(crate) fn of(&self, uid: &str) -> Option<Order> {
+        self.0.lock().get(uid)?.1.clone()
+    }
+
+    /// Tells a worker to end its pod. False: it was told before, or there is none.
+    fn give(&self, uid: &str, order: Order) -> bool {
+        let mut all = self.0.lock();
+        let Some((wake, place)) = all.get_mut(uid).filter(|it| it.1.is_none()) else {
+            return false;
+        };
+        *place = Some(order);
+        wake.notify_one();
+        true
+    }
+}
+
+/// Looks until `shutdown`. `data` is a folder on the disk that may fill up.
+pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) {
+    let mut images = Images::default();
+    loop {
+        tokio::select! {
+            () = shutdown.wait() => return,
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+        images.look(&shared, &data).await;
+        let pods = shared.known.pods();
+        if end_those_over_limits(&shared, &pods).await {
+            continue;
+        }
+        let pressure = Pressure::read(&data);
+        let starved = [
+            (pressure.memory, Starved::Memory),
+            (pressure.disk, Starved::Disk),
+            (pressure.pid, Starved::Processes),
+        ];
+        if let Some((_, starved)) = starved.into_iter().find(|(is_short, _)| *is_short) {
+            if starved == Starved::Disk && images.free(&shared, u64::MAX).await > 0 {
+                // Maybe that was enough.
+                continue;
+            }
+            relieve(&shared, &pods, starved).await;
+        }
+    }
+}
+
+/// Ends pods that have written more than they may. True: there was one.
+async fn end_those_over_limits(shared: &Shared, pods: &[Arc<Pod>]) -> bool {
+    let limited: Vec<&Arc<Pod>> =
+        pods.iter().filter(|pod| plan::may_go(pod) && plan::has_storage_limit(pod)).collect();
+    if limited.is_empty() {
+        return false;
+    }
+    let disks = shared.stats.disks(shared).await;
+    let mut any = false;
+    for pod in limited {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        if let Some(message) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk)) {
+            any |= end(shared, pod, Order { message, is_disruption: false, grace: GRACE });
+        }
+    }
+    any
+}
+
+/// Ends the pod that should go first.
+async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
+    tracing::warn!(resource = starved.name(), "the node runs short, a pod has to go");
+    let candidates = match starved {
+        Starved::Disk => {
+            let disks = shared.stats.disks(shared).await;
+            let one = |pod: &Arc<Pod>| {
+                let disk = disks.get(pod.metadata.uid.as_deref()?)?;
+                let names = disk.logs.keys().chain(disk.written.keys());
+                let used = |name: &String| (name.clone(), disk.of_container(name).bytes as i64);
+                let by_container = names.map(used).collect();
+                Some(Candidate { pod: pod.clone(), by_container, total: disk.total().bytes as i64 })
+            };
+            pods.iter().filter_map(one).collect()
+        }
+        Starved::Memory | Starved::Processes => {
+            let Ok(sample) = shared.stats.sample(shared).await else { return };
+            let one = |pod: &Arc<Pod>| {
+                let uid = pod.metadata.uid.as_deref()?;
+                let found = sample.pods.iter().find(|it| it.uid == uid)?;
+                if starved == Starved::Processes {
+                    let total = found.counted.usage.tasks as i64;
+                    return Some(Candidate {
+                        pod: pod.clone(),
+                        by_container: BTreeMap::new(),
+                        total,
+                    });
+                }
+                let used = found
+                    .containers
+                    .iter()
+                    .map(|it| (it.name.clone(), it.counted.usage.working_set_bytes as i64));
+                let total = found.counted.usage.working_set_bytes as i64;
+                Some(Candidate { pod: pod.clone(), by_container: used.collect(), total })
+            };
+            pods.iter().filter_map(one).collect()
+        }
+    };
+    let told = |it: &Candidate| {
+        shared.orders.of(it.pod.metadata.uid.as_deref().unwrap_or_default()).is_some()
+    };
+    let candidates: Vec<Candidate> = candidates;
+    // What is on its way out may be enough.
+    if candidates.iter().any(|it| plan::may_go(&it.pod) && told(it)) {
+        return;
+    }
+    let Some(first) = plan::first_to_go(candidates, starved) else { return };
+    let left = (starved == Starved::Memory)
+        .then(|| (MEMORY_LEFT_MIN as i64, memory_left().unwrap_or_default() as i64));
+    let message = plan::message(&first, starved, left);
+    end(shared, &first.pod, Order { message, is_disruption: true, grace: GRACE });
+}
+
+fn end(shared: &Shared, pod: &Pod, order: Order) -> bool {
+    let message = order.message.clone();
+    let is_new = shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+    if is_new {
+        shared.events.pod(pod, Kind::Warning, "Evicted", message);
+    }
+    is_new
+}

@@ -1,0 +1,220 @@
+//! Which pod has to go when the node is short of something, or when a pod has written too much. PURE.
+//!
+//! Owns: the order of pods and the words. Must not know: how a pod is ended.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::quantity::units;
+use crate::stats::disk::{DiskUse, PodDisk};
+
+/// From this priority on a pod is critical and stays.
+const CRITICAL: i32 = 2_000_000_000;
+const STORAGE: &str = "ephemeral-storage";
+
+/// What a node can be short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Starved {
+    Memory,
+    Disk,
+    Processes,
+}
+
+impl Starved {
+    /// The name that users know.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Disk => STORAGE,
+            Self::Processes => "pids",
+        }
+    }
+}
+
+/// A pod that may have to go, with what it uses of what is missing: by container, or as a whole.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) pod: Arc<Pod>,
+    pub(crate) by_container: BTreeMap<String, i64>,
+    pub(crate) total: i64,
+}
+
+/// Bytes as Kubernetes writes them.
+fn shown(mut bytes: i64) -> String {
+    let mut step = 0;
+    while bytes != 0 && bytes % 1_024 == 0 && step < 4 {
+        bytes /= 1_024;
+        step += 1;
+    }
+    format!("{bytes}{}", ["", "Ki", "Mi", "Gi", "Ti"][step])
+}
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    let spec = pod.spec.iter();
+    spec.flat_map(|it| it.containers.iter().chain(it.init_containers.iter().flatten()))
+}
+
+fn amount<'a>(container: &'a Container, of_limit: bool, name: &str) -> Option<&'a Quantity> {
+    let resources = container.resources.as_ref()?;
+    let amounts = if of_limit { &resources.limits } else { &resources.requests };
+    amounts.as_ref()?.get(name)
+}
+
+fn request(container: &Container, name: &str) -> i64 {
+    amount(container, false, name).and_then(units).unwrap_or(0)
+}
+
+/// Whether a pod may be made to go at all.
+pub(crate) fn may_go(pod: &Pod) -> bool {
+    let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+    let priority = pod.spec.as_ref().and_then(|it| it.priority).unwrap_or(0);
+    priority < CRITICAL
+        && pod.metadata.deletion_timestamp.is_none()
+        && !matches!(phase, Some("Succeeded" | "Failed"))
+}
+
+/// The pod that goes first: one that uses more than it asked for, the least important, the greediest.
+pub(crate) fn first_to_go(candidates: Vec<Candidate>, starved: Starved) -> Option<Candidate> {
+    let mut candidates: Vec<_> = candidates.into_iter().filter(|it| may_go(&it.pod)).collect();
+    candidates.sort_by_key(|it| {
+        let asked: i64 = containers(&it.pod).map(|one| request(one, starved.name())).sum();
+        let asked = if starved == Starved::Processes { 0 } else { asked };
+        let priority = it.pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
+        let exceeds = it.total > asked && starved != Starved::Processes;
+        (!exceeds, priority, std::cmp::Reverse(it.total - asked))
+    });
+    candidates.into_iter().next()
+}
+
+/// Why a pod has to go when the node is short. `left` is what is wanted and what there is.
+pub(crate) fn message(one: &Candidate, starved: Starved, left: Option<(i64, i64)>) -> String {
+    let name = starved.name();
+    let mut text = format!("The node was low on resource: {name}. ");
+    if let Some((threshold, available)) = left {
+        let (threshold, available) = (shown(threshold), shown(available));
+        let _ = write!(text, "Threshold quantity: {threshold}, available: {available}. ");
+    }
+    for container in containers(&one.pod) {
+        let used = one.by_container.get(&container.name).copied().unwrap_or(0);
+        if used > request(container, name) {
+            let asked = amount(container, false, name).map_or("0", |it| &it.0);
+            let (container, used) = (&container.name, shown(used));
+            let _ = write!(
+                text,
+                "Container {container} was using {used}, request is {asked}, has larger consumption of {name}. "
+            );
+        }
+    }
+    text
+}
+
+/// Whether a pod has a limit for what it writes to the disk.
+pub(crate) fn has_storage_limit(pod: &Pod) -> bool {
+    let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
+    let mut empty = volumes.filter_map(|it| it.empty_dir.as_ref());
+    empty.any(|it| it.size_limit.is_some())
+        || containers(pod).any(|it| amount(it, true, STORAGE).is_some())
+}
+
+/// Why a pod has to go that has written more than it may.
+pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
+    let exceeds = |used: DiskUse, limit: &Quantity| {
+        units(limit).is_some_and(|limit| limit > 0 && used.bytes > limit as u64)
+    };
+    for volume in pod.spec.iter().flat_map(|it| it.volumes.iter().flatten()) {
+        let limit = volume.empty_dir.as_ref().and_then(|it| it.size_limit.as_ref());
+        if let (Some(limit), Some(used)) = (limit, disk.volumes.get(&volume.name))
+            && exceeds(*used, limit)
+        {
+            let name = &volume.name;
+            return Some(format!(
+                "Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ",
+                limit.0
+            ));
+        }
+    }
+    let own = || pod.spec.iter().flat_map(|it| &it.containers);
+    let inits = || pod.spec.iter().flat_map(|it| it.init_containers.iter().flatten());
+    let sidecars = inits().filter(|it| it.restart_policy.as_deref() == Some("Always"));
+    let limit = |it: &Container| amount(it, true, STORAGE).and_then(units);
+    let limits: Vec<i64> = own().chain(sidecars).filter_map(limit).collect();
+    let sum = limits.iter().sum::<i64>().max(inits().filter_map(limit).max().unwrap_or(0));
+    // Kubernetes adds up what there is: a container without a limit has none to add.
+    if !limits.is_empty() && disk.total().bytes > sum as u64 {
+        let sum = shown(sum);
+        return Some(format!(
+            "Pod ephemeral local storage usage exceeds the total limit of containers {sum}. "
+        ));
+    }
+    own().find_map(|it| {
+        let limit = amount(it, true, STORAGE)?;
+        let name = &it.name;
+        exceeds(disk.of_container(name), limit).then(|| {
+            format!("Container {name} exceeded its local ephemeral storage limit {:?}. ", limit.0)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn candidate(name: &str, priority: i32, request: &str, used: i64) -> Candidate {
+        let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority,
+            "containers": [{"name": "c", "resources": {"requests": {"memory": request}}}]}});
+        let by_container = BTreeMap::from([("c".to_owned(), used)]);
+        Candidate { pod: Arc::new(serde_json::from_value(pod).unwrap()), by_container, total: used }
+    }
+
+    #[test]
+    fn who_takes_more_than_was_asked_for_goes_first() {
+        let first = |them: Vec<Candidate>| {
+            first_to_go(them, Starved::Memory).map(|it| it.pod.metadata.name.clone().unwrap())
+        };
+        let modest = || candidate("modest", 0, "100Mi", 90 << 20);
+        let greedy = || candidate("greedy", 10, "1Mi", 50 << 20);
+        assert_eq!(first(vec![modest(), greedy()]).unwrap(), "greedy");
+        let greedier = candidate("greedier", 10, "0", 60 << 20);
+        assert_eq!(first(vec![greedy(), greedier]).unwrap(), "greedier");
+        assert_eq!(first(vec![candidate("critical", CRITICAL, "0", 1 << 40)]), None);
+    }
+
+    #[test]
+    fn the_message_names_what_was_too_much() {
+        let one = candidate("p", 0, "1Mi", 5 << 20);
+        assert_eq!(
+            message(&one, Starved::Memory, Some((100 << 20, 3_000 << 10))),
+            "The node was low on resource: memory. Threshold quantity: 100Mi, available: 3000Ki. Container c was using 5Mi, request is 1Mi, has larger consumption of memory. "
+        );
+    }
+
+    #[test]
+    fn limits_of_volumes_pods_and_containers() {
+        let pod = |limits: Value, size: Value| -> Pod {
+            serde_json::from_value(json!({"spec": {
+                "containers": [{"name": "a", "resources": {"limits": limits}}, {"name": "b"}],
+                "volumes": [{"name": "v", "emptyDir": {"sizeLimit": size}}]}}))
+            .unwrap()
+        };
+        let used = |bytes| BTreeMap::from([("v".to_owned(), DiskUse { bytes, inodes: 1 })]);
+        let disk = PodDisk { volumes: used(2 << 20), ..PodDisk::default() };
+        let small = pod(json!({}), json!("1Mi"));
+        assert!(has_storage_limit(&small));
+        assert_eq!(
+            over_limit(&small, &disk).unwrap(),
+            "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "
+        );
+        assert_eq!(over_limit(&pod(json!({}), json!("3Mi")), &disk), None);
+        assert_eq!(
+            over_limit(&pod(json!({STORAGE: "1Mi"}), Value::Null), &disk).unwrap(),
+            "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. "
+        );
+        assert!(!has_storage_limit(&pod(json!({}), Value::Null)));
+    }
+}

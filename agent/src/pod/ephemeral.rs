@@ -1,0 +1,44 @@
+//! Ephemeral containers: added to a pod that runs, to look into it. They are never started again.
+//!
+//! Owns: their form for everybody who knows containers only. Must not know: how containers are run.
+
+use k8s_openapi::api::core::v1::{Container as Wanted, EphemeralContainer, Pod};
+
+fn all(pod: &Pod) -> &[EphemeralContainer] {
+    let spec = pod.spec.as_ref();
+    spec.and_then(|spec| spec.ephemeral_containers.as_deref()).unwrap_or_default()
+}
+
+/// The pod's ephemeral containers.
+pub fn ephemeral_containers(pod: &Pod) -> Vec<Wanted> {
+    all(pod).iter().cloned().map(plain).collect()
+}
+
+/// The container whose processes an ephemeral one sees, if it names any.
+pub(super) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    let found = all(pod).iter().find(|it| it.name == name)?;
+    found.target_container_name.as_deref().filter(|target| !target.is_empty())
+}
+
+/// What may be set in an ephemeral container.
+fn plain(it: EphemeralContainer) -> Wanted {
+    Wanted {
+        args: it.args,
+        command: it.command,
+        env: it.env,
+        env_from: it.env_from,
+        image: it.image,
+        image_pull_policy: it.image_pull_policy,
+        name: it.name,
+        security_context: it.security_context,
+        stdin: it.stdin,
+        stdin_once: it.stdin_once,
+        termination_message_path: it.termination_message_path,
+        termination_message_policy: it.termination_message_policy,
+        tty: it.tty,
+        volume_devices: it.volume_devices,
+        volume_mounts: it.volume_mounts,
+        working_dir: it.working_dir,
+        ..Wanted::default()
+    }
+}

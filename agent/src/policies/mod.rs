@@ -1,0 +1,252 @@
+//! NetworkPolicies: which connections this node's pods may take and make.
+//!
+//! Owns: one nftables table, and that a pod is isolated before its first container starts. Like the
+//! proxy's, the table stays when the agent stops, and one that starts writes nothing before it knows
+//! everything. Pods of the whole cluster are only followed once there is a policy.
+//!
+//! ```text
+//! seen.rs     what is kept of every pod
+//! plan.rs     PURE: policies and pods → rules for this node
+//! table.rs    PURE: rules → transactions for `nft`
+//! ```
+
+// Differs from Kubernetes: this is part of the node agent, and knows IPv4 only.
+
+mod plan;
+mod seen;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks::{self, Shutdown};
+use kijabi_client::cache::{Cache, spawn_watch};
+use kube::runtime::watcher;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use self::plan::{Rules, World, plan};
+use self::seen::{Member, SeenPod};
+use self::table::Leftovers;
+use crate::Error;
+use crate::command::with_input;
+use crate::containerd::Paths;
+
+/// Least time between two transactions: what changes meanwhile goes into the next one.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Thinking takes at most one part in so many of the time, however large the cluster is.
+const SHARE: u32 = 10;
+/// How often the whole table is written though nothing changed: somebody may have removed it.
+const ANEW_EVERY: Duration = Duration::from_secs(300);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How long the API may take to show the address of a pod that has started.
+const STARTING_MAX: Duration = Duration::from_secs(60);
+/// How long a pod that starts waits for its rules.
+const RULES_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The rules of one node's pods.
+#[derive(Debug)]
+pub struct Isolation {
+    node: String,
+    started: Instant,
+    table: String,
+    policies: Arc<Cache<NetworkPolicy>>,
+    pods: Arc<Cache<SeenPod>>,
+    namespaces: Arc<Cache<Namespace>>,
+    /// Pods that have an address which the API does not show yet, by uid.
+    starting: Mutex<BTreeMap<String, (Instant, Member)>>,
+    /// Counts pods that wait for their rules; `written` is how many of them have them.
+    asked: AtomicU64,
+    written: watch::Sender<u64>,
+    wake: Notify,
+}
+
+// === impl Isolation ===
+
+impl Isolation {
+    pub(crate) fn new(node: &str, paths: &Paths) -> Arc<Self> {
+        Arc::new(Self {
+            node: node.to_owned(),
+            started: clock::now(),
+            table: table_name(paths),
+            policies: Cache::new(&[]),
+            pods: Cache::new(&[]),
+            namespaces: Cache::new(&[]),
+            starting: Mutex::default(),
+            asked: AtomicU64::new(0),
+            written: watch::Sender::new(0),
+            wake: Notify::new(),
+        })
+    }
+
+    /// Returns once the rules of a pod are in force that has just been given this address.
+    pub(crate) async fn isolate(&self, pod: &Pod, address: &str) -> Result<(), String> {
+        let Ok(address) = address.parse::<Ipv4Addr>() else { return Ok(()) };
+        let known =
+            tokio::time::timeout_at(self.started + RULES_WAIT_MAX, self.policies.wait_synced());
+        if known.await.is_err() {
+            // An API server that does not serve policies, or not to nodes.
+            tracing::warn!("a pod starts although its network policies are not known");
+            return Ok(());
+        }
+        if self.policies.is_empty() {
+            return Ok(());
+        }
+        let uid = pod.metadata.uid.clone().unwrap_or_default();
+        let member = Member::starting(pod, address);
+        let is_known = |(_, known): &(Instant, Member)| *known == member;
+        if self.starting.lock().get(&uid).is_some_and(is_known) {
+            // An earlier container has waited.
+            return Ok(());
+        }
+        self.starting.lock().insert(uid.clone(), (clock::now(), member));
+        let number = self.asked.fetch_add(1, Ordering::SeqCst) + 1;
+        self.wake.notify_one();
+        let mut written = self.written.subscribe();
+        let written = written.wait_for(|written| *written >= number);
+        if tokio::time::timeout(RULES_WAIT_MAX, written).await.is_err() {
+            self.starting.lock().remove(&uid);
+            return Err("the pod's network policies are not in force".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Keeps the table until the shutdown. It stays then: containers go on.
+    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
+        let config = watcher::Config::default;
+        let (this, api) = (self.clone(), kube::Api::all(client.clone()));
+        self.policies.subscribe(move |_| this.wake.notify_one());
+        let stop = || shutdown.clone();
+        spawn_watch("agent-networkpolicies", api, config(), self.policies.clone(), stop());
+        tokio::select! {
+            () = shutdown.wait() => return,
+            () = self.policies.wait_synced() => {}
+        }
+        let mut is_following = false;
+        let (mut rules, mut leftovers) = (None, Leftovers::default());
+        let mut anew = clock::now() + ANEW_EVERY;
+        loop {
+            if !is_following && !self.policies.is_empty() {
+                is_following = true;
+                let this = self.clone();
+                self.pods.subscribe(move |_| this.wake.notify_one());
+                let api = kube::Api::all(client.clone());
+                spawn_watch("agent-all-pods", api, config(), self.pods.clone(), stop());
+                let this = self.clone();
+                self.namespaces.subscribe(move |change| {
+                    let labels =
+                        |it: &Option<Arc<Namespace>>| Some(it.as_ref()?.metadata.labels.clone());
+                    if labels(&change.old) != labels(&change.new) {
+                        this.wake.notify_one();
+                    }
+                });
+                let api = kube::Api::all(client.clone());
+                spawn_watch("agent-namespaces", api, config(), self.namespaces.clone(), stop());
+                tokio::select! {
+                    () = shutdown.wait() => return,
+                    () = async {
+                        self.pods.wait_synced().await;
+                        self.namespaces.wait_synced().await;
+                    } => {}
+                }
+            }
+            let (began, asked) = (clock::now(), self.asked.load(Ordering::SeqCst));
+            if began >= anew {
+                (rules, anew) = (None, began + ANEW_EVERY);
+            }
+            let this = self.clone();
+            let wanted = tasks::blocking(move || this.rules()).await.unwrap_or_default();
+            let mut due = anew;
+            match self.write(rules.take(), &wanted, &mut leftovers).await {
+                Ok(()) => {
+                    rules = Some(wanted);
+                    self.written.send_replace(asked);
+                }
+                Err(error) => {
+                    tracing::error!(%error, "network policies are not in force as they should be");
+                    due = clock::now() + RETRY_AFTER;
+                }
+            }
+            let pause = PAUSE.max((clock::now() - began) * SHARE);
+            tokio::select! {
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep_until(due) => {}
+                () = self.wake.notified() => tokio::time::sleep_until(began + pause).await,
+            }
+        }
+    }
+
+    /// The rules as they should be now.
+    fn rules(&self) -> Rules {
+        let policies = self.policies.all();
+        if policies.is_empty() {
+            return Rules::default();
+        }
+        let mut starting = self.starting.lock().clone();
+        let mut pods = Vec::new();
+        for pod in self.pods.all() {
+            let Some(member) = pod.member(&self.node) else { continue };
+            let uid = kube::Resource::meta(&*pod).uid.clone().unwrap_or_default();
+            // The API may still show the address that the pod had before.
+            if starting.get(&uid).is_some_and(|(_, it)| it.address == member.address) {
+                starting.remove(&uid);
+            }
+            pods.push(member);
+        }
+        starting.retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
+        self.starting.lock().retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
+        pods.extend(starting.into_values().map(|(_, member)| member));
+        plan(&World { policies, namespaces: self.namespaces.all(), pods })
+    }
+
+    /// Tells the kernel. `old`: what it has; none: nobody knows.
+    async fn write(
+        &self,
+        old: Option<Rules>,
+        new: &Rules,
+        leftovers: &mut Leftovers,
+    ) -> Result<(), Error> {
+        if old.as_ref() == Some(new) && *leftovers == Leftovers::default() {
+            return Ok(());
+        }
+        match old.filter(|old| *old != Rules::default() && *new != Rules::default()) {
+            None => {
+                nft(&table::whole(&self.table, new)).await?;
+                *leftovers = Leftovers::default();
+            }
+            Some(old) => {
+                nft(&table::change(&self.table, &old, new)).await?;
+                leftovers.follow(&old, new);
+            }
+        }
+        match nft(&leftovers.commands(&self.table)).await {
+            Ok(()) => *leftovers = Leftovers::default(),
+            Err(error) => tracing::debug!(%error, "rules that nothing uses stay for now"),
+        }
+        Ok(())
+    }
+}
+
+/// Removes the table, once no agent runs here any more.
+pub(crate) async fn remove(paths: &Paths) -> Result<(), Error> {
+    nft(&table::whole(&table_name(paths), &Rules::default())).await
+}
+
+fn table_name(paths: &Paths) -> String {
+    format!("{}-policies", paths.nft_table())
+}
+
+async fn nft(commands: &str) -> Result<(), Error> {
+    if commands.is_empty() {
+        return Ok(());
+    }
+    with_input("nft", &["-f", "-"], commands).await
+}

@@ -1,0 +1,320 @@
+//! From policies and pods to what the kernel is told about this node's pods.
+//!
+//! Owns: what a NetworkPolicy means. Pure. Everything here becomes text for `nft`, so only parsed
+//! addresses, numbers and digests get in. What a policy allows is never multiplied out: peers and ports
+//! stand in chains of their own, so the rules are as long as the policies are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::{
+    IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::core::{Selector, SelectorExt as _};
+
+use super::seen::{Member, protocol};
+use crate::containerd::network::Cidr;
+use crate::image::hex_sha256;
+
+/// Which way a connection goes, seen from the pod that a policy is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Way {
+    /// To it.
+    Ingress,
+    /// From it.
+    Egress,
+}
+
+/// What the table says. Names of sets and chains follow from their contents where pods share them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Rules {
+    /// Sets: whether they hold ports, too, and their elements.
+    pub(super) sets: BTreeMap<String, (bool, BTreeSet<String>)>,
+    pub(super) chains: BTreeMap<String, Vec<String>>,
+    /// The chains of this node's isolated pods.
+    pub(super) pods: BTreeMap<(Way, Ipv4Addr), String>,
+}
+
+/// What the rules follow from.
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) policies: Vec<std::sync::Arc<NetworkPolicy>>,
+    pub(super) namespaces: Vec<std::sync::Arc<Namespace>>,
+    pub(super) pods: Vec<Member>,
+}
+
+/// A policy, read once.
+struct Policy<'a> {
+    namespace: &'a str,
+    selector: Selector,
+    ways: BTreeMap<Way, Vec<Allowed<'a>>>,
+}
+
+/// One rule of a policy. An empty list means everything.
+struct Allowed<'a> {
+    peers: &'a [NetworkPolicyPeer],
+    ports: &'a [NetworkPolicyPort],
+}
+
+/// The rules while they are written.
+struct Writer<'a> {
+    world: &'a World,
+    labels: BTreeMap<&'a str, &'a BTreeMap<String, String>>,
+    rules: Rules,
+}
+
+// === impl Way ===
+
+impl Way {
+    pub(super) const BOTH: [Self; 2] = [Self::Egress, Self::Ingress];
+
+    /// Its name in the table.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "to-pods",
+            Self::Egress => "from-pods",
+        }
+    }
+
+    /// Where a packet has the pod's own address.
+    pub(super) fn own(self) -> &'static str {
+        match self {
+            Self::Ingress => "daddr",
+            Self::Egress => "saddr",
+        }
+    }
+
+    /// Where it has the other one's.
+    fn other(self) -> &'static str {
+        match self {
+            Self::Ingress => "saddr",
+            Self::Egress => "daddr",
+        }
+    }
+}
+
+/// The rules for the pods of this node.
+pub(super) fn plan(world: &World) -> Rules {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    let policies: Vec<Policy<'_>> = world.policies.iter().filter_map(|it| read(it)).collect();
+    let labels = world.namespaces.iter().filter_map(|it| {
+        Some((it.metadata.name.as_deref()?, it.metadata.labels.as_ref().unwrap_or(&NONE)))
+    });
+    let mut writer = Writer { world, labels: labels.collect(), rules: Rules::default() };
+    for pod in world.pods.iter().filter(|pod| pod.is_here) {
+        let Some(address) = pod.address else { continue };
+        let selects = |policy: &&Policy<'_>| {
+            policy.namespace == pod.namespace && policy.selector.matches(&pod.labels)
+        };
+        let those: Vec<&Policy<'_>> = policies.iter().filter(selects).collect();
+        for way in Way::BOTH {
+            let mut allowed =
+                those.iter().filter_map(|it| Some((it.namespace, it.ways.get(&way)?)));
+            let Some(first) = allowed.next() else { continue };
+            // Nobody can be kept from himself, which he may reach through a service.
+            let mut chain = vec![format!("ip {} {address} accept", way.other())];
+            for (namespace, rules) in std::iter::once(first).chain(allowed) {
+                for rule in rules {
+                    writer.allow(way, namespace, rule, pod, &mut chain);
+                }
+            }
+            chain.push("drop".to_owned());
+            let name = format!("{}/{address}", way.name());
+            writer.rules.chains.insert(name.clone(), chain);
+            writer.rules.pods.insert((way, address), name);
+        }
+    }
+    writer.rules
+}
+
+fn read(policy: &NetworkPolicy) -> Option<Policy<'_>> {
+    let spec = policy.spec.as_ref()?;
+    let types: Vec<&str> = spec.policy_types.iter().flatten().map(String::as_str).collect();
+    let mut ways = BTreeMap::new();
+    if types.contains(&"Ingress") {
+        let rules = spec.ingress.iter().flatten().map(|rule| Allowed {
+            peers: rule.from.as_deref().unwrap_or_default(),
+            ports: rule.ports.as_deref().unwrap_or_default(),
+        });
+        ways.insert(Way::Ingress, rules.collect());
+    }
+    if types.contains(&"Egress") {
+        let rules = spec.egress.iter().flatten().map(|rule| Allowed {
+            peers: rule.to.as_deref().unwrap_or_default(),
+            ports: rule.ports.as_deref().unwrap_or_default(),
+        });
+        ways.insert(Way::Egress, rules.collect());
+    }
+    let selector = selector(spec.pod_selector.as_ref())?;
+    Some(Policy { namespace: policy.metadata.namespace.as_deref()?, selector, ways })
+}
+
+/// One that is not given selects everything. None for one that the API server would have refused.
+fn selector(given: Option<&LabelSelector>) -> Option<Selector> {
+    Selector::try_from(given.cloned().unwrap_or_default()).ok()
+}
+
+// === impl Writer ===
+
+impl Writer<'_> {
+    /// Adds what a rule allows to a pod's chain.
+    fn allow(
+        &mut self,
+        way: Way,
+        namespace: &str,
+        rule: &Allowed<'_>,
+        pod: &Member,
+        chain: &mut Vec<String>,
+    ) {
+        if rule.peers.is_empty() {
+            chain.extend(self.accept(way, namespace, None, rule.ports, pod));
+        }
+        for peer in rule.peers {
+            let accept = self.accept(way, namespace, Some(peer), rule.ports, pod);
+            if accept.is_empty() {
+                continue;
+            }
+            let Some((source, exceptions)) = self.source(way, namespace, peer) else { continue };
+            match accept.as_slice() {
+                [one] if exceptions.is_empty() => chain.push(format!("{source}{one}")),
+                _ => {
+                    let body = exceptions.into_iter().chain(accept).collect();
+                    let shared = self.shared_chain(body);
+                    chain.push(format!("{source}jump {shared}"));
+                }
+            }
+        }
+    }
+
+    /// The rules that accept what goes to these ports.
+    fn accept(
+        &mut self,
+        way: Way,
+        namespace: &str,
+        peer: Option<&NetworkPolicyPeer>,
+        ports: &[NetworkPolicyPort],
+        pod: &Member,
+    ) -> Vec<String> {
+        if ports.is_empty() {
+            return vec!["accept".to_owned()];
+        }
+        let mut all = Vec::new();
+        for port in ports {
+            let Some(protocol) = protocol(port.protocol.as_deref()) else { continue };
+            match &port.port {
+                None => all.push(format!("meta l4proto {protocol} accept")),
+                Some(IntOrString::Int(first)) => {
+                    let last = port.end_port.unwrap_or(*first);
+                    let (Ok(first), Ok(last)) = (u16::try_from(*first), u16::try_from(last)) else {
+                        continue;
+                    };
+                    let range =
+                        if first == last { first.to_string() } else { format!("{first}-{last}") };
+                    all.push(format!("meta l4proto {protocol} th dport {range} accept"));
+                }
+                Some(IntOrString::String(name)) if way == Way::Ingress => {
+                    let is_it = |it: &&(String, &str, u16)| it.0 == *name && it.1 == protocol;
+                    all.extend(pod.ports.iter().filter(is_it).map(|(_, _, number)| {
+                        format!("meta l4proto {protocol} th dport {number} accept")
+                    }));
+                }
+                Some(IntOrString::String(name)) => {
+                    let set = self.named_ports(namespace, peer, name, protocol);
+                    all.push(format!("ip daddr . meta l4proto . th dport @{set} accept"));
+                }
+            }
+        }
+        all
+    }
+
+    /// Packets of a peer: the condition, and rules for those that are not meant after all.
+    fn source(
+        &mut self,
+        way: Way,
+        namespace: &str,
+        peer: &NetworkPolicyPeer,
+    ) -> Option<(String, Vec<String>)> {
+        let other = way.other();
+        if let Some(block) = &peer.ip_block {
+            let (range, except) = ranges(block)?;
+            let except = except.iter().map(|it| format!("ip {other} {it} return"));
+            return Some((format!("ip {other} {range} "), except.collect()));
+        }
+        let set = format!("peers/{}", digest(&peer_id(namespace, peer)));
+        if !self.rules.sets.contains_key(&set) {
+            let members = self.members(namespace, peer)?;
+            let elements = members.iter().filter_map(|it| it.address).map(|it| it.to_string());
+            let elements = elements.collect();
+            self.rules.sets.insert(set.clone(), (false, elements));
+        }
+        Some((format!("ip {other} @{set} "), Vec::new()))
+    }
+
+    /// Where pods have a port of this name: each may have another number.
+    fn named_ports(
+        &mut self,
+        namespace: &str,
+        peer: Option<&NetworkPolicyPeer>,
+        name: &str,
+        protocol: &str,
+    ) -> String {
+        let id = peer.map(|peer| peer_id(namespace, peer)).unwrap_or_default();
+        let set = format!("ports/{}", digest(&format!("{id}/{protocol}/{name}")));
+        if self.rules.sets.contains_key(&set) {
+            return set;
+        }
+        let members = match peer {
+            Some(peer) if peer.ip_block.is_none() => self.members(namespace, peer),
+            _ => Some(self.world.pods.iter().collect()),
+        };
+        let elements = members.into_iter().flatten().flat_map(|pod| {
+            let ports = pod.ports.iter().filter(|port| port.0 == name && port.1 == protocol);
+            ports.filter_map(|port| Some(format!("{} . {protocol} . {}", pod.address?, port.2)))
+        });
+        let elements = elements.collect();
+        self.rules.sets.insert(set.clone(), (true, elements));
+        set
+    }
+
+    /// The pods that a peer means.
+    fn members(&self, namespace: &str, peer: &NetworkPolicyPeer) -> Option<Vec<&Member>> {
+        let pods = selector(peer.pod_selector.as_ref())?;
+        let spaces = peer.namespace_selector.as_ref();
+        let spaces = spaces.map(|it| selector(Some(it))).map_or(Some(None), |it| it.map(Some))?;
+        let is_in = |pod: &Member| match &spaces {
+            None => pod.namespace == namespace,
+            Some(selector) => {
+                let labels = self.labels.get(pod.namespace.as_str());
+                labels.is_some_and(|labels| selector.matches(labels))
+            }
+        };
+        let all = self.world.pods.iter();
+        Some(all.filter(|pod| is_in(pod) && pods.matches(&pod.labels)).collect())
+    }
+
+    /// A chain that all who say the same have in common.
+    fn shared_chain(&mut self, rules: Vec<String>) -> String {
+        let name = format!("rules/{}", digest(&rules.join("\n")));
+        self.rules.chains.insert(name.clone(), rules);
+        name
+    }
+}
+
+/// An IPv4 block: the range, and what is not meant of it.
+fn ranges(block: &IPBlock) -> Option<(Cidr, Vec<Cidr>)> {
+    let except = block.except.iter().flatten().filter_map(|it| it.parse().ok()).collect();
+    Some((block.cidr.parse().ok()?, except))
+}
+
+/// Two peers with the same text mean the same pods.
+fn peer_id(namespace: &str, peer: &NetworkPolicyPeer) -> String {
+    let namespace = if peer.namespace_selector.is_some() { "" } else { namespace };
+    format!("{namespace}/{}", serde_json::to_string(peer).unwrap_or_default())
+}
+
+fn digest(text: &str) -> String {
+    hex_sha256(text.as_bytes())[..24].to_owned()
+}

@@ -1,0 +1,151 @@
+//! A pod as policies see it: who it is, where it is, and the names of its ports.
+//!
+//! Owns: the few fields that are kept of every pod of the cluster; whole pods would take ten times the
+//! memory on each node.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::Deserialize;
+
+/// What is read of a pod.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(super) struct SeenPod {
+    metadata: ObjectMeta,
+    #[serde(default)]
+    spec: Spec,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    node_name: Option<String>,
+    #[serde(default)]
+    host_network: bool,
+    #[serde(default)]
+    containers: Vec<Container>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+struct Container {
+    #[serde(default)]
+    ports: Vec<Port>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Port {
+    name: Option<String>,
+    #[serde(rename = "containerPort")]
+    number: i32,
+    protocol: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    phase: Option<String>,
+    #[serde(rename = "podIP")]
+    pod_ip: Option<String>,
+}
+
+/// A pod with an address of its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Member {
+    pub(super) namespace: String,
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) address: Option<Ipv4Addr>,
+    /// Its named ports: name, protocol as `nft` writes it, and number.
+    pub(super) ports: Vec<(String, &'static str, u16)>,
+    /// Whether it runs on this node.
+    pub(super) is_here: bool,
+}
+
+// === impl SeenPod ===
+
+impl kube::Resource for SeenPod {
+    type DynamicType = ();
+    type Scope = NamespaceResourceScope;
+
+    fn kind((): &()) -> Cow<'_, str> {
+        "Pod".into()
+    }
+
+    fn group((): &()) -> Cow<'_, str> {
+        "".into()
+    }
+
+    fn version((): &()) -> Cow<'_, str> {
+        "v1".into()
+    }
+
+    fn plural((): &()) -> Cow<'_, str> {
+        "pods".into()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl SeenPod {
+    /// None if it has no address of its own, or somebody else may have that by now.
+    pub(super) fn member(&self, node: &str) -> Option<Member> {
+        let is_over = matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let address = self.status.pod_ip.as_deref().and_then(|it| it.parse().ok());
+        address.filter(|_| !is_over && !self.spec.host_network)?;
+        let ports = self.spec.containers.iter().flat_map(|container| &container.ports);
+        let ports = ports.filter_map(|port| {
+            let protocol = protocol(port.protocol.as_deref())?;
+            Some((port.name.clone()?, protocol, u16::try_from(port.number).ok()?))
+        });
+        Some(Member {
+            namespace: self.metadata.namespace.clone().unwrap_or_default(),
+            labels: self.metadata.labels.clone().unwrap_or_default(),
+            address,
+            ports: ports.collect(),
+            is_here: self.spec.node_name.as_deref() == Some(node),
+        })
+    }
+}
+
+// === impl Member ===
+
+impl Member {
+    /// A pod of this node that was just given an address, which the API does not know yet.
+    pub(super) fn starting(pod: &Pod, address: Ipv4Addr) -> Self {
+        let spec = pod.spec.as_ref();
+        let containers = spec.into_iter().flat_map(|spec| &spec.containers);
+        let ports = containers.flat_map(|container| container.ports.iter().flatten());
+        let ports = ports.filter_map(|port| {
+            let protocol = protocol(port.protocol.as_deref())?;
+            Some((port.name.clone()?, protocol, u16::try_from(port.container_port).ok()?))
+        });
+        Self {
+            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
+            labels: pod.metadata.labels.clone().unwrap_or_default(),
+            address: Some(address),
+            ports: ports.collect(),
+            is_here: true,
+        }
+    }
+}
+
+/// A protocol as `nft` writes it.
+pub(super) fn protocol(name: Option<&str>) -> Option<&'static str> {
+    match name {
+        None | Some("TCP") => Some("tcp"),
+        Some("UDP") => Some("udp"),
+        Some("SCTP") => Some("sctp"),
+        Some(_) => None,
+    }
+}

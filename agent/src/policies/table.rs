@@ -1,0 +1,109 @@
+//! The table of policies, and what has to be told to `nft` when rules change.
+//!
+//! Owns: the two chains that the kernel calls, and the order of commands in a transaction. Pure. Rules
+//! look at the first packet of a connection; the node's own connections to its pods do not pass here,
+//! so its probes always arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use super::plan::{Rules, Way};
+
+/// Chains and sets that nothing leads to any more. The kernel may take a moment to see that.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Leftovers {
+    chains: BTreeSet<String>,
+    sets: BTreeSet<String>,
+}
+
+/// The transaction that makes the whole table, in place of one that may be there. Without rules there
+/// is none: packets then cost nothing.
+pub(super) fn whole(table: &str, rules: &Rules) -> String {
+    let mut text = format!("add table ip {table}\ndelete table ip {table}\n");
+    if *rules == Rules::default() {
+        return text;
+    }
+    let _ = writeln!(text, "add table ip {table}");
+    for way in Way::BOTH {
+        let (name, own) = (way.name(), way.own());
+        let _ = write!(
+            text,
+            "add map ip {table} {name} {{ type ipv4_addr : verdict; }}\n\
+             add chain ip {table} {name} {{ type filter hook forward priority {}; policy accept; }}\n\
+             add rule ip {table} {name} ct state established,related accept\n\
+             add rule ip {table} {name} ip {own} vmap @{name}\n",
+            // Before the node's own rules, which need not be asked then.
+            if way == Way::Egress { -20 } else { -10 }
+        );
+    }
+    text + &change(table, &Rules::default(), rules)
+}
+
+/// The transaction that carries out a change, but for what it leaves over.
+pub(super) fn change(table: &str, old: &Rules, new: &Rules) -> String {
+    let mut text = String::new();
+    for (name, (has_ports, elements)) in &new.sets {
+        let before = old.sets.get(name);
+        if before.is_none() {
+            let ports = if *has_ports { " . inet_proto . inet_service" } else { "" };
+            // It may be left from before.
+            let _ = writeln!(text, "add set ip {table} {name} {{ type ipv4_addr{ports}; }}");
+            let _ = writeln!(text, "flush set ip {table} {name}");
+        }
+        let none = BTreeSet::new();
+        let before = before.map_or(&none, |(_, elements)| elements);
+        let mut tell = |verb: &str, elements: Vec<&String>| {
+            if !elements.is_empty() {
+                let elements: Vec<&str> = elements.into_iter().map(String::as_str).collect();
+                let elements = elements.join(", ");
+                let _ = writeln!(text, "{verb} element ip {table} {name} {{ {elements} }}");
+            }
+        };
+        tell("delete", before.difference(elements).collect());
+        tell("add", elements.difference(before).collect());
+    }
+    // All chains come before the rules that lead to them.
+    for name in new.chains.keys().filter(|name| !old.chains.contains_key(*name)) {
+        let _ = writeln!(text, "add chain ip {table} {name}");
+    }
+    for (name, rules) in new.chains.iter().filter(|(name, it)| old.chains.get(*name) != Some(it)) {
+        let _ = writeln!(text, "flush chain ip {table} {name}");
+        for rule in rules {
+            let _ = writeln!(text, "add rule ip {table} {name} {rule}");
+        }
+    }
+    for ((way, address), _) in old.pods.iter().filter(|(pod, _)| !new.pods.contains_key(*pod)) {
+        let _ = writeln!(text, "delete element ip {table} {} {{ {address} }}", way.name());
+    }
+    for ((way, address), chain) in new.pods.iter().filter(|(pod, _)| !old.pods.contains_key(*pod)) {
+        let map = way.name();
+        let _ = writeln!(text, "add element ip {table} {map} {{ {address} : goto {chain} }}");
+    }
+    text
+}
+
+// === impl Leftovers ===
+
+impl Leftovers {
+    /// Adds what a change has emptied, without what it uses again.
+    pub(super) fn follow(&mut self, old: &Rules, new: &Rules) {
+        fn gone<V>(
+            left: &mut BTreeSet<String>,
+            old: &BTreeMap<String, V>,
+            new: &BTreeMap<String, V>,
+        ) {
+            left.extend(old.keys().cloned());
+            left.retain(|name| !new.contains_key(name));
+        }
+        gone(&mut self.chains, &old.chains, &new.chains);
+        gone(&mut self.sets, &old.sets, &new.sets);
+    }
+
+    /// The transaction that removes them. Chains are emptied first: they may lead to each other.
+    pub(super) fn commands(&self, table: &str) -> String {
+        let flush = self.chains.iter().map(|name| format!("flush chain ip {table} {name}\n"));
+        let chains = self.chains.iter().map(|name| format!("delete chain ip {table} {name}\n"));
+        let sets = self.sets.iter().map(|name| format!("delete set ip {table} {name}\n"));
+        flush.chain(chains).chain(sets).collect()
+    }
+}

@@ -1,0 +1,193 @@
+//! What policies mean for this node's pods, and that the kernel takes it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::plan::{Rules, World, plan};
+use super::seen::{Member, SeenPod};
+use super::table::{Leftovers, change, whole};
+
+/// A pod by its last byte; those below 100 are on this node.
+fn pod(namespace: &str, last: u8, app: &str, port: u16) -> Member {
+    let node = if last < 100 { "here" } else { "there" };
+    let pod = json!({"metadata": {"namespace": namespace, "labels": {"app": app}},
+        "spec": {"nodeName": node, "containers": [{"name": "c", "ports": [
+            {"name": "http", "containerPort": port}, {"containerPort": 9}]}]},
+        "status": {"phase": "Running", "podIP": format!("172.16.0.{last}")}});
+    serde_json::from_value::<SeenPod>(pod).unwrap().member("here").unwrap()
+}
+
+fn world(policies: &[Value]) -> World {
+    let policy = |spec: &Value| {
+        let policy = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec});
+        Arc::new(serde_json::from_value(policy).unwrap())
+    };
+    let namespace = |name: &str| {
+        let labels = json!({"kubernetes.io/metadata.name": name});
+        let namespace = json!({"metadata": {"name": name, "labels": labels}});
+        Arc::new(serde_json::from_value(namespace).unwrap())
+    };
+    World {
+        policies: policies.iter().map(policy).collect(),
+        namespaces: ["a", "b"].map(namespace).to_vec(),
+        pods: vec![
+            pod("a", 2, "web", 80),
+            pod("a", 3, "db", 5432),
+            pod("a", 102, "web", 8080),
+            pod("b", 103, "web", 80),
+            pod("b", 104, "db", 80),
+        ],
+    }
+}
+
+/// The chain of the pod with this last byte; sets are written out.
+fn chain(rules: &Rules, way: &str, last: u8) -> Vec<String> {
+    let Some(chain) = rules.chains.get(&format!("{way}/172.16.0.{last}")) else { return vec![] };
+    let written_out = |rule: &String| {
+        let mut rule = rule.clone();
+        for (name, (_, elements)) in &rules.sets {
+            let all: Vec<&str> = elements.iter().map(String::as_str).collect();
+            rule = rule.replace(&format!("@{name}"), &format!("{{{}}}", all.join(", ")));
+        }
+        for (name, body) in rules.chains.iter().filter(|(name, _)| name.starts_with("rules/")) {
+            rule = rule.replace(name.as_str(), &format!("[{}]", body.join("; ")));
+        }
+        rule.replace("172.16.0", "")
+    };
+    chain.iter().map(written_out).collect()
+}
+
+#[test]
+fn only_selected_pods_are_isolated_and_only_in_the_ways_that_are_named() {
+    let deny = json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress"]});
+    let rules = plan(&world(&[deny]));
+    assert_eq!(chain(&rules, "to-pods", 2), ["ip saddr .2 accept", "drop"]);
+    assert_eq!(rules.pods.len(), 1, "{rules:?}");
+    assert_eq!(plan(&world(&[])), Rules::default());
+}
+
+#[test]
+fn what_each_rule_allows() {
+    let web = json!({"podSelector": {"matchLabels": {"app": "web"}}});
+    let all_of_b =
+        json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "b"}}});
+    let both = json!({"podSelector": web["podSelector"], "namespaceSelector": {}});
+    let block = json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}});
+    let six = json!({"ipBlock": {"cidr": "fd00::/8"}});
+    let (http, range) =
+        (json!({"port": "http"}), json!({"port": 80, "endPort": 90, "protocol": "UDP"}));
+    for (rule, ingress, egress) in [
+        (json!({}), "accept", "accept"),
+        (json!({"peers": [web]}), "ip saddr {.102, .2} accept", "ip daddr {.102, .2} accept"),
+        (
+            json!({"peers": [all_of_b]}),
+            "ip saddr {.103, .104} accept",
+            "ip daddr {.103, .104} accept",
+        ),
+        (
+            json!({"peers": [both]}),
+            "ip saddr {.102, .103, .2} accept",
+            "ip daddr {.102, .103, .2} accept",
+        ),
+        (
+            json!({"peers": [web], "ports": [range]}),
+            "ip saddr {.102, .2} meta l4proto udp th dport 80-90 accept",
+            "ip daddr {.102, .2} meta l4proto udp th dport 80-90 accept",
+        ),
+        (
+            json!({"peers": [block], "ports": [{"protocol": "SCTP"}]}),
+            "ip saddr 10.0.0.0/8 jump [ip saddr 10.1.0.0/16 return; meta l4proto sctp accept]",
+            "ip daddr 10.0.0.0/8 jump [ip daddr 10.1.0.0/16 return; meta l4proto sctp accept]",
+        ),
+        // The number is the business of whoever is asked.
+        (
+            json!({"ports": [http]}),
+            "meta l4proto tcp th dport 5432 accept",
+            "ip daddr . meta l4proto . th dport {.102 . tcp . 8080, .103 . tcp . 80, .104 . tcp . 80, \
+             .2 . tcp . 80, .3 . tcp . 5432} accept",
+        ),
+        (json!({"peers": [six]}), "", ""),
+        (
+            json!({"ports": [{"port": "nobody"}]}),
+            "",
+            "ip daddr . meta l4proto . th dport {} accept",
+        ),
+    ] {
+        let of = |peers: &str| {
+            let mut one = json!({"ports": rule.get("ports")});
+            one[peers] = rule.get("peers").cloned().unwrap_or_default();
+            one
+        };
+        let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "ingress": [of("from")],
+            "egress": [of("to")], "policyTypes": ["Ingress", "Egress"]});
+        let rules = plan(&world(&[spec]));
+        for (way, own, wanted) in [("to-pods", "saddr", ingress), ("from-pods", "daddr", egress)] {
+            let first = format!("ip {own} .3 accept");
+            let mut all = vec![first.as_str(), wanted, "drop"];
+            all.retain(|rule| !rule.is_empty());
+            assert_eq!(chain(&rules, way, 3), all, "{rule}");
+        }
+    }
+}
+
+#[test]
+fn a_pod_that_joins_a_set_costs_one_element() {
+    let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Ingress"],
+        "ingress": [{"from": [{"podSelector": {}}]}]});
+    let mut world = world(&[spec]);
+    let old = plan(&world);
+    world.pods.push(pod("a", 110, "more", 1));
+    let new = plan(&world);
+    let set = new.sets.keys().next().unwrap();
+    let added = format!("add element ip t {set} {{ 172.16.0.110 }}\n");
+    assert_eq!(change("t", &old, &new), added);
+    assert_eq!(change("t", &new, &new), "");
+}
+
+/// In a network namespace of its own, which ends with the command.
+#[test]
+fn the_kernel_takes_every_transaction() {
+    let all = |app: &str, port: Value| {
+        let peers = json!([{"podSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16", "10.1.2.0/24"]}}]);
+        let ports = json!([{"port": port}, {"port": 80, "endPort": 90}, {"protocol": "UDP"}]);
+        json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Ingress", "Egress"],
+            "ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}, {}]})
+    };
+    let steps = [
+        vec![all("web", json!("http"))],
+        vec![all("web", json!(7)), all("db", json!("http"))],
+        vec![all("db", json!(7))],
+        vec![all("web", json!("http"))],
+    ];
+    let steps: Vec<Rules> = steps.iter().map(|policies| plan(&world(policies))).collect();
+    let mut transactions = vec![whole("t", &steps[0]), whole("t", &steps[0])];
+    let mut leftovers = Leftovers::default();
+    for pair in steps.windows(2) {
+        transactions.push(change("t", &pair[0], &pair[1]));
+        leftovers.follow(&pair[0], &pair[1]);
+    }
+    transactions.push(leftovers.commands("t"));
+    let folder = tempfile::tempdir().unwrap();
+    let write = |(index, text): (usize, &String)| {
+        let file = folder.path().join(index.to_string());
+        std::fs::write(&file, text).unwrap();
+        file
+    };
+    let files: Vec<_> = transactions.iter().enumerate().map(write).collect();
+    let each = "for file; do nft -f $file || { cat $file; exit 1; }; done; nft list table ip t";
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--map-root-user", "--net", "sh", "-c", each, "sh"]).args(files);
+    let output = command.output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{err}{out}");
+    let chains: BTreeSet<&str> = out
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("chain ")?.strip_suffix(" {"))
+        .collect();
+    let last = steps.last().unwrap();
+    let wanted = last.chains.keys().map(String::as_str).chain(["to-pods", "from-pods"]).collect();
+    assert_eq!(chains, wanted, "{out}");
+}

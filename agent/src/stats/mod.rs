@@ -1,0 +1,282 @@
+//! What the node, its pods and their containers use of the machine.
+//!
+//! Owns: samples of the kernel's counters and the rates between them. Must not know: who asks, and in
+//! which form. Nothing is counted while nobody asks: a sample is taken for a request, unless there is a
+//! fresh one, and rates are those since the sample before.
+
+pub mod cgroup;
+pub mod disk;
+mod host;
+mod prometheus;
+mod summary;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kijabi_base::clock::{self, Instant};
+
+use self::cgroup::{Groups, Usage};
+use self::disk::PodDisk;
+pub(crate) use self::host::Interface;
+pub(crate) use self::prometheus::{cadvisor, resource};
+pub(crate) use self::summary::summary;
+use crate::pod::Shared;
+use crate::runtime::{PodRecord, RunState, RuntimeError};
+use crate::{pod, time};
+
+/// How long a sample is given to whoever asks.
+const FRESH: Duration = Duration::from_secs(5);
+/// The oldest sample that a rate is counted from.
+const BEFORE_MAX: Duration = Duration::from_secs(120);
+/// How long the first rates are measured.
+const FIRST_RATE: Duration = Duration::from_millis(500);
+/// How long it is believed how much pods have written to the disk.
+const DISK_FRESH: Duration = Duration::from_secs(60);
+
+/// Something whose CPU time is counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counted {
+    /// What the kernel has counted.
+    pub(crate) usage: Usage,
+    /// Billionths of a CPU that were in use lately.
+    pub(crate) nano_cores: Option<u64>,
+}
+
+/// One container that runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ContainerSample {
+    /// Its name in the pod; empty for the sandbox.
+    pub(crate) name: String,
+    pub(crate) id: String,
+    pub(crate) image: String,
+    /// Its cgroup.
+    pub(crate) group: String,
+    /// Nanoseconds since the epoch.
+    pub(crate) created_at: i64,
+    pub(crate) counted: Counted,
+}
+
+/// One pod that runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PodSample {
+    pub(crate) uid: String,
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    /// Its cgroup.
+    pub(crate) group: String,
+    /// Nanoseconds since the epoch.
+    pub(crate) created_at: i64,
+    pub(crate) counted: Counted,
+    /// Its network interfaces; none with the host's network.
+    pub(crate) network: Vec<Interface>,
+    /// Its containers, the sandbox first.
+    pub(crate) containers: Vec<ContainerSample>,
+}
+
+/// Everything at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
+    pub(crate) at: Timestamp,
+    taken: Instant,
+    pub(crate) node: Counted,
+    pub(crate) network: Vec<Interface>,
+    pub(crate) pods: Vec<PodSample>,
+}
+
+/// What pods have written to the disk, by uid.
+pub(crate) type Disks = BTreeMap<String, PodDisk>;
+
+/// Takes samples when they are asked for.
+#[derive(Debug, Default)]
+pub struct Stats {
+    groups: Groups,
+    last: tokio::sync::Mutex<Option<Arc<Sample>>>,
+    disks: tokio::sync::Mutex<Option<(Instant, Arc<Disks>)>>,
+}
+
+impl Stats {
+    /// How things are, at most a few seconds ago.
+    pub(crate) async fn sample(&self, shared: &Shared) -> Result<Arc<Sample>, RuntimeError> {
+        // Whoever comes meanwhile waits here and gets the same.
+        let mut last = self.last.lock().await;
+        if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < FRESH) {
+            return Ok(sample.clone());
+        }
+        let before = last.take().filter(|it| it.taken.elapsed() < BEFORE_MAX);
+        let before = match before {
+            Some(before) => before,
+            None => {
+                let first = Arc::new(self.take(shared, None).await?);
+                tokio::time::sleep(FIRST_RATE).await;
+                first
+            }
+        };
+        let sample = Arc::new(self.take(shared, Some(&before)).await?);
+        *last = Some(sample.clone());
+        Ok(sample)
+    }
+
+    /// What pods have written to the disk, at most a minute ago.
+    pub(crate) async fn disks(&self, shared: &Shared) -> Arc<Disks> {
+        let mut last = self.disks.lock().await;
+        if let Some((_, disks)) = last.as_ref().filter(|(at, _)| at.elapsed() < DISK_FRESH) {
+            return disks.clone();
+        }
+        let disks = Arc::new(disk::measure(shared).await);
+        *last = Some((clock::now(), disks.clone()));
+        disks
+    }
+
+    async fn take(
+        &self,
+        shared: &Shared,
+        before: Option<&Arc<Sample>>,
+    ) -> Result<Sample, RuntimeError> {
+        let records = shared.runtime.list().await?;
+        let mut pods = Vec::new();
+        for known in shared.known.pods() {
+            let uid = known.metadata.uid.as_deref().unwrap_or_default();
+            if let Some(record) = records.get(uid) {
+                pods.push(named(uid, pod::cgroup(&shared.node.cgroup, &known), record));
+            }
+        }
+        let (groups, before) = (self.groups.clone(), before.cloned());
+        let counted = kijabi_base::tasks::blocking(move || count(&groups, pods, before.as_deref()));
+        counted
+            .await
+            .map_err(|error| RuntimeError::Refused { code: "Internal", message: error.to_string() })
+    }
+}
+
+/// A pod and its running containers, without figures.
+fn named(uid: &str, group: String, record: &PodRecord) -> PodSample {
+    let sandboxes = record.observed.sandboxes.iter().filter(|it| it.ready);
+    let sandboxes = sandboxes.map(|it| ContainerSample {
+        id: it.id.clone(),
+        group: format!("{group}/{}", it.id),
+        created_at: it.created_at,
+        ..ContainerSample::default()
+    });
+    let containers = record.observed.containers.iter().filter(|it| it.state == RunState::Running);
+    let containers = containers.map(|it| ContainerSample {
+        name: it.name.clone(),
+        id: it.id.clone(),
+        image: it.image.clone(),
+        group: format!("{group}/{}", it.id),
+        created_at: it.created_at,
+        counted: Counted::default(),
+    });
+    let containers: Vec<_> = sandboxes.chain(containers).collect();
+    PodSample {
+        uid: uid.to_owned(),
+        name: record.name.clone(),
+        namespace: record.namespace.clone(),
+        created_at: containers.first().map_or(0, |it| it.created_at),
+        group,
+        containers,
+        ..PodSample::default()
+    }
+}
+
+/// Fills in the figures. Pods without a cgroup are gone.
+fn count(groups: &Groups, mut pods: Vec<PodSample>, before: Option<&Sample>) -> Sample {
+    let (at, taken) = (time::now(), clock::now());
+    let since = before.map(|it| (taken.duration_since(it.taken), times_of(it)));
+    let with_rate = |group: &str, created_at: i64, usage: Usage| {
+        let since = since.as_ref().and_then(|(elapsed, times)| {
+            let known = times.get(group).copied();
+            let age = (at.as_nanosecond() as i64).saturating_sub(created_at);
+            let is_new = known.is_none() && created_at > 0;
+            let elapsed = elapsed.as_nanos() as u64;
+            let elapsed = if is_new { elapsed.min(age.max(0) as u64) } else { elapsed };
+            known.or(is_new.then_some(0)).map(|nanos| (nanos, elapsed))
+        });
+        Counted {
+            usage,
+            nano_cores: since.and_then(|(old, time)| rate(old, usage.cpu_nanos, time)),
+        }
+    };
+    for pod in &mut pods {
+        pod.containers.retain_mut(|it| {
+            let usage = groups.usage(&it.group);
+            it.counted = with_rate(&it.group, it.created_at, usage.unwrap_or_default());
+            usage.is_some()
+        });
+        let usage = groups.usage(&pod.group).unwrap_or_default();
+        pod.counted = with_rate(&pod.group, pod.created_at, usage);
+        let process = pod.containers.iter().find_map(|it| groups.process(&it.group));
+        pod.network = process.map(host::interfaces_of_pod).unwrap_or_default();
+    }
+    pods.retain(|pod| !pod.containers.is_empty());
+    let node = with_rate("", 0, host::usage());
+    Sample { at, taken, node, network: host::interfaces(), pods }
+}
+
+/// CPU times by cgroup.
+fn times_of(sample: &Sample) -> BTreeMap<&str, u64> {
+    let mut times = BTreeMap::from([("", sample.node.usage.cpu_nanos)]);
+    for pod in &sample.pods {
+        times.insert(&pod.group, pod.counted.usage.cpu_nanos);
+        let containers = pod.containers.iter();
+        times.extend(containers.map(|it| (it.group.as_str(), it.counted.usage.cpu_nanos)));
+    }
+    times
+}
+
+/// Billionths of a CPU, from CPU time used in `elapsed` nanoseconds.
+fn rate(before: u64, now: u64, elapsed: u64) -> Option<u64> {
+    let used = u128::from(now.checked_sub(before)?);
+    let rate = (used * 1_000_000_000).checked_div(u128::from(elapsed))?;
+    u64::try_from(rate).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_cpu_time_by_time() {
+        assert_eq!(rate(1_000, 501_000, 1_000_000), Some(500_000_000), "half a CPU");
+        assert_eq!(rate(2, 1, 10), None, "the counter began anew");
+        assert_eq!(rate(1, 2, 0), None);
+    }
+
+    #[test]
+    fn what_began_since_the_last_sample_has_a_rate_too() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        write("cgroup.controllers", "");
+        for group in ["p", "p/old", "p/new"] {
+            write(&format!("{group}/cpu.stat"), "usage_usec 1000000");
+        }
+        let groups = Groups::at(root.path());
+        let container = |id: &str, created_at| ContainerSample {
+            id: id.to_owned(),
+            group: format!("p/{id}"),
+            created_at,
+            ..ContainerSample::default()
+        };
+        let pod =
+            |containers| PodSample { group: "p".to_owned(), containers, ..PodSample::default() };
+        let mut first = count(&groups, vec![pod(vec![container("old", 1)])], None);
+        assert_eq!(first.pods[0].containers[0].counted.nano_cores, None);
+        first.taken = first.taken.checked_sub(Duration::from_secs(10)).unwrap();
+        let now = time::now().as_nanosecond() as i64;
+        let both = pod(vec![
+            container("old", 1),
+            container("new", now - 2_000_000_000),
+            container("gone", 1),
+        ]);
+        let second = count(&groups, vec![both], Some(&first));
+        let rates: Vec<_> =
+            second.pods[0].containers.iter().map(|it| it.counted.nano_cores.unwrap()).collect();
+        assert_eq!((rates.len(), rates[0]), (2, 0));
+        assert!((400_000_000..=500_000_000).contains(&rates[1]), "a second of two: {rates:?}");
+    }
+}

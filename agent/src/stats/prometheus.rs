@@ -1,0 +1,197 @@
+//! The figures as Prometheus reads them, at `/metrics/resource` and `/metrics/cadvisor`.
+//!
+//! Owns: the names and labels of the series, which are Kubernetes'. Must not know: where the figures
+//! come from. Each table has a line a series, so that a series is added by a line.
+
+use std::fmt::Write as _;
+
+use super::{ContainerSample, Counted, PodSample, Sample};
+
+/// A series: its name, its type, what it means, and its value in one sample.
+type Series = (&'static str, &'static str, &'static str, fn(&Counted) -> f64);
+
+const NANO: f64 = 1e-9;
+
+/// What `/metrics/resource` says of nodes, pods and containers alike, after a prefix.
+const RESOURCE: &[Series] = &[
+    ("cpu_usage_seconds_total", "counter", "CPU time used, in seconds", |it| {
+        it.usage.cpu_nanos as f64 * NANO
+    }),
+    ("memory_working_set_bytes", "gauge", "Memory in use that is not easily freed", |it| {
+        it.usage.working_set_bytes as f64
+    }),
+    ("swap_usage_bytes", "gauge", "Memory that was swapped out", |it| it.usage.swap_bytes as f64),
+];
+
+/// What `/metrics/cadvisor` says of each cgroup.
+const CADVISOR: &[Series] = &[
+    ("container_cpu_usage_seconds_total", "counter", "CPU time used, in seconds", |it| {
+        it.usage.cpu_nanos as f64 * NANO
+    }),
+    ("container_cpu_user_seconds_total", "counter", "CPU time used by programs", |it| {
+        it.usage.cpu_user_nanos as f64 * NANO
+    }),
+    ("container_cpu_system_seconds_total", "counter", "CPU time used by the kernel", |it| {
+        it.usage.cpu_system_nanos as f64 * NANO
+    }),
+    ("container_cpu_cfs_periods_total", "counter", "Periods with a CPU quota", |it| {
+        it.usage.periods as f64
+    }),
+    ("container_cpu_cfs_throttled_periods_total", "counter", "Periods that were cut short", |it| {
+        it.usage.throttled_periods as f64
+    }),
+    ("container_cpu_cfs_throttled_seconds_total", "counter", "Time spent throttled", |it| {
+        it.usage.throttled_nanos as f64 * NANO
+    }),
+    ("container_memory_usage_bytes", "gauge", "Memory in use, caches included", |it| {
+        it.usage.memory_bytes as f64
+    }),
+    ("container_memory_working_set_bytes", "gauge", "Memory that is not easily freed", |it| {
+        it.usage.working_set_bytes as f64
+    }),
+    ("container_memory_rss", "gauge", "Memory that belongs to no file", |it| {
+        it.usage.rss_bytes as f64
+    }),
+    ("container_memory_cache", "gauge", "Memory that caches files", |it| {
+        it.usage.cache_bytes as f64
+    }),
+    ("container_memory_mapped_file", "gauge", "Memory of mapped files", |it| {
+        it.usage.mapped_bytes as f64
+    }),
+    ("container_memory_swap", "gauge", "Memory that was swapped out", |it| {
+        it.usage.swap_bytes as f64
+    }),
+    ("container_spec_memory_limit_bytes", "gauge", "Memory limit; 0 is none", |it| {
+        it.usage.memory_limit.unwrap_or(0) as f64
+    }),
+    ("container_threads", "gauge", "Processes and threads", |it| it.usage.tasks as f64),
+    ("container_oom_events_total", "counter", "Processes killed for want of memory", |it| {
+        it.usage.oom_kills as f64
+    }),
+];
+
+/// What went over a pod's interfaces: the figure's place, its name, received or sent.
+const NETWORK: [(usize, &str); 4] =
+    [(0, "bytes"), (1, "packets"), (2, "errors"), (3, "packets_dropped")];
+
+/// A text in the format of Prometheus.
+struct Text(String);
+
+impl Text {
+    fn head(&mut self, name: &str, kind: &str, help: &str) {
+        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    }
+
+    fn line(&mut self, name: &str, labels: &[(&str, &str)], value: f64, at: i64) {
+        self.0.push_str(name);
+        for (index, (label, value)) in labels.iter().enumerate() {
+            self.0.push(if index == 0 { '{' } else { ',' });
+            let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+            let _ = write!(self.0, "{label}=\"{value}\"");
+        }
+        if !labels.is_empty() {
+            self.0.push('}');
+        }
+        let _ = writeln!(self.0, " {value} {at}");
+    }
+}
+
+/// The document at `/metrics/resource`.
+pub(crate) fn resource(sample: &Sample) -> String {
+    let (mut text, at) = (Text(String::new()), sample.at.as_millisecond());
+    for (name, kind, help, value) in RESOURCE {
+        let series = format!("container_{name}");
+        text.head(&series, kind, help);
+        for (pod, it) in containers(sample).filter(|(_, it)| !it.name.is_empty()) {
+            let labels =
+                [("container", &*it.name), ("namespace", &*pod.namespace), ("pod", &*pod.name)];
+            text.line(&series, &labels, value(&it.counted), at);
+        }
+        let series = format!("node_{name}");
+        text.head(&series, kind, help);
+        text.line(&series, &[], value(&sample.node), at);
+        let series = format!("pod_{name}");
+        text.head(&series, kind, help);
+        for pod in &sample.pods {
+            let labels = [("namespace", &*pod.namespace), ("pod", &*pod.name)];
+            text.line(&series, &labels, value(&pod.counted), at);
+        }
+    }
+    let series = "container_start_time_seconds";
+    text.head(series, "gauge", "Start of the container, in seconds since the epoch");
+    for (pod, it) in containers(sample).filter(|(_, it)| !it.name.is_empty()) {
+        let labels =
+            [("container", &*it.name), ("namespace", &*pod.namespace), ("pod", &*pod.name)];
+        text.line(series, &labels, it.created_at as f64 * NANO, at);
+    }
+    text.head("resource_scrape_error", "gauge", "1 if figures are missing");
+    let _ = writeln!(text.0, "resource_scrape_error 0");
+    text.0
+}
+
+/// The document at `/metrics/cadvisor`.
+pub(crate) fn cadvisor(sample: &Sample, cpus: i64) -> String {
+    let (mut text, at) = (Text(String::new()), sample.at.as_millisecond());
+    for (name, kind, help, value) in CADVISOR {
+        text.head(name, kind, help);
+        let mut line = |labels: [(&str, &str); 6], counted: &Counted| {
+            let per_cpu = *name == "container_cpu_usage_seconds_total";
+            let labels: Vec<_> =
+                per_cpu.then_some(("cpu", "total")).into_iter().chain(labels).collect();
+            text.line(name, &labels, value(counted), at);
+        };
+        line(labels("", "", "", "/", None), &sample.node);
+        for pod in &sample.pods {
+            line(labels("", "", "", &pod.group, Some(pod)), &pod.counted);
+        }
+        for (pod, it) in containers(sample) {
+            let name = if it.name.is_empty() { "POD" } else { &it.name };
+            line(labels(name, &it.image, &it.id, &it.group, Some(pod)), &it.counted);
+        }
+    }
+    for (what, places) in [("receive", 0), ("transmit", 1)] {
+        for (at_place, unit) in NETWORK {
+            let name = format!("container_network_{what}_{unit}_total");
+            text.head(&name, "counter", &format!("Network: {what}, {unit}"));
+            let all = std::iter::once((None, &sample.network));
+            for (pod, interfaces) in all.chain(sample.pods.iter().map(|it| (Some(it), &it.network)))
+            {
+                let group = pod.map_or("/", |it| &it.group);
+                let sandbox = pod.and_then(|it| it.containers.first()).map_or("", |it| &it.id);
+                for it in interfaces {
+                    let mut labels = labels("", "", sandbox, group, pod).to_vec();
+                    labels.insert(3, ("interface", &it.name));
+                    let figures = if places == 0 { it.received } else { it.sent };
+                    text.line(&name, &labels, figures[at_place] as f64, at);
+                }
+            }
+        }
+    }
+    text.head("machine_cpu_cores", "gauge", "CPUs of the machine");
+    let _ = writeln!(text.0, "machine_cpu_cores {cpus}");
+    text.head("machine_memory_bytes", "gauge", "Memory of the machine");
+    let total = sample.node.usage.memory_limit.unwrap_or_default();
+    let _ = writeln!(text.0, "machine_memory_bytes {total}");
+    text.0
+}
+
+fn labels<'a>(
+    container: &'a str,
+    image: &'a str,
+    name: &'a str,
+    group: &'a str,
+    pod: Option<&'a PodSample>,
+) -> [(&'static str, &'a str); 6] {
+    [
+        ("container", container),
+        ("id", group),
+        ("image", image),
+        ("name", name),
+        ("namespace", pod.map_or("", |it| &it.namespace)),
+        ("pod", pod.map_or("", |it| &it.name)),
+    ]
+}
+
+fn containers(sample: &Sample) -> impl Iterator<Item = (&PodSample, &ContainerSample)> {
+    sample.pods.iter().flat_map(|pod| pod.containers.iter().map(move |it| (pod, it)))
+}

@@ -1,0 +1,248 @@
+//! Volumes that outlive their pods: those of claims, and of NFS servers.
+//!
+//! Owns: finding out what is behind a claim, and making it ready for a pod once. Must not know: how
+//! claims and volumes come together, or who made a volume.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{
+    HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+};
+use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
+use parking_lot::Mutex;
+
+use super::folders::Folders;
+use super::{blocking, csi, host_path, is_mounted, ownership};
+use crate::api::{ApiError, ObjectSource};
+use crate::csi::Drivers;
+use crate::limits::OBJECT_SYNC_MAX;
+
+/// Wait before the API is asked again. A node may read a claim only once the API server knows that a pod
+/// there uses it, which can be a moment later.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
+
+/// What is ready for which pod, by its uid and the volume's name.
+#[derive(Clone)]
+pub(super) struct Claims {
+    ready: Arc<Mutex<BTreeMap<(String, String), PathBuf>>>,
+    folders: Folders,
+    pub(super) drivers: Drivers,
+}
+
+/// What stands behind a pod's volume.
+enum Behind {
+    Folder(PathBuf),
+    HostPath(HostPathVolumeSource),
+    Nfs(NFSVolumeSource, Vec<String>),
+    Csi(Box<csi::Wanted>),
+}
+
+impl Claims {
+    pub(super) fn new(folders: Folders, drivers: Drivers) -> Self {
+        Self { ready: Arc::default(), folders, drivers }
+    }
+
+    /// Whether a volume is one of those that are made ready here.
+    pub(super) fn has(volume: &Volume) -> bool {
+        volume.persistent_volume_claim.is_some()
+            || volume.ephemeral.is_some()
+            || volume.nfs.is_some()
+            || volume.csi.is_some()
+    }
+
+    /// Ends the use of a pod's volumes.
+    pub(super) async fn give_back(&self, uid: &str) -> Result<(), String> {
+        csi::unmount(&self.drivers, uid).await?;
+        self.ready.lock().retain(|(of, _), _| of != uid);
+        Ok(())
+    }
+
+    /// The place of a pod's volume on this node, made ready if it is not yet. `folder` is the pod's own.
+    pub(super) async fn place(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        folder: &Path,
+        source: &dyn ObjectSource,
+    ) -> Result<PathBuf, String> {
+        let uid = pod.metadata.uid.clone().unwrap_or_default();
+        let key = (uid, volume.name.clone());
+        if let Some(place) = self.ready.lock().get(&key) {
+            return Ok(place.clone());
+        }
+        let behind = match volume {
+            Volume { nfs: Some(nfs), .. } => Behind::Nfs(nfs.clone(), Vec::new()),
+            Volume { csi: Some(inline), .. } => {
+                Behind::Csi(Box::new(csi::Wanted::inline(pod, &volume.name, inline)))
+            }
+            _ => self.find(pod, volume, source).await?,
+        };
+        let place = match behind {
+            Behind::HostPath(host) => blocking(move || host_path(&host)).await?,
+            Behind::Folder(path) => {
+                let mark = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
+                give_to_group(pod, volume, path, mark).await?
+            }
+            Behind::Nfs(nfs, options) => {
+                let target = folder.join("volumes/kubernetes.io~nfs").join(&volume.name);
+                mount_nfs(&nfs, options, target).await?
+            }
+            Behind::Csi(wanted) => {
+                let group = group_of(pod).filter(|_| !is_read_only(volume));
+                csi::mount(&self.drivers, pod, &wanted, group, source).await?
+            }
+        };
+        self.ready.lock().insert(key, place.clone());
+        Ok(place)
+    }
+
+    async fn find(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        source: &dyn ObjectSource,
+    ) -> Result<Behind, String> {
+        let part = |part: &Option<String>| part.clone().unwrap_or_default();
+        let (namespace, name) = (part(&pod.metadata.namespace), part(&pod.metadata.name));
+        let claim = claim_name(&name, volume).unwrap_or_default();
+        let found = patiently(|| source.claim(&namespace, &claim)).await?;
+        let found = found.ok_or_else(|| format!("persistentvolumeclaim {claim:?} not found"))?;
+        if volume.ephemeral.is_some() && !is_made_for(&found, pod) {
+            return Err(format!(
+                "PVC {namespace}/{claim} was not created for pod {namespace}/{name} \
+                 (pod is not owner)"
+            ));
+        }
+        let bound = bound_volume(&found)?;
+        let persistent = patiently(|| source.volume(bound)).await?;
+        let persistent =
+            persistent.ok_or_else(|| format!("persistentvolume {bound:?} not found"))?;
+        if !is_bound_to(&persistent, &found) {
+            return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
+        }
+        self.behind(persistent)
+    }
+
+    fn behind(&self, volume: PersistentVolume) -> Result<Behind, String> {
+        let name = volume.metadata.name.clone().unwrap_or_default();
+        let own = self.folders.make_own(&volume)?;
+        let spec = volume.spec.unwrap_or_default();
+        if let Some(local) = spec.local {
+            let path = own.unwrap_or_else(|| local.path.into());
+            if !path.exists() {
+                return Err(format!("path {:?} does not exist", path.display().to_string()));
+            }
+            return Ok(Behind::Folder(path));
+        }
+        if let Some(host) = spec.host_path {
+            return Ok(Behind::HostPath(host));
+        }
+        if let Some(nfs) = spec.nfs {
+            return Ok(Behind::Nfs(nfs, spec.mount_options.unwrap_or_default()));
+        }
+        if let Some(csi) = spec.csi {
+            let modes = spec.access_modes.unwrap_or_default();
+            let options = spec.mount_options.unwrap_or_default();
+            let wanted = csi::Wanted::persistent(name, csi, modes, options);
+            return Ok(Behind::Csi(Box::new(wanted)));
+        }
+        Err(format!("the kind of persistent volume {name:?} is not supported by this node"))
+    }
+}
+
+/// The volume of a claim whose binding is complete.
+fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    let bound = volume_of(claim).filter(|_| phase == Some("Bound"));
+    bound.ok_or_else(|| format!("PVC {name:?} is not bound"))
+}
+
+/// Asks until there is an answer, for a moment.
+async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<Option<T>, String>
+where
+    F: Future<Output = Result<Option<T>, ApiError>>,
+{
+    let start = kijabi_base::clock::now();
+    loop {
+        match ask().await {
+            Ok(found) => return Ok(found),
+            Err(error) if start.elapsed() > OBJECT_SYNC_MAX => return Err(error.to_string()),
+            Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+        }
+    }
+}
+
+/// `fsGroup`.
+fn group_of(pod: &Pod) -> Option<u32> {
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    context.and_then(|it| it.fs_group).and_then(|id| u32::try_from(id).ok())
+}
+
+/// Gives a volume to the pod's group, once for each pod: an empty folder among the pod's own remembers
+/// that, also over a restart of the agent.
+async fn give_to_group(
+    pod: &Pod,
+    volume: &Volume,
+    path: PathBuf,
+    mark: PathBuf,
+) -> Result<PathBuf, String> {
+    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let only_top = context.and_then(|it| it.fs_group_change_policy.as_deref());
+    let only_top = only_top == Some("OnRootMismatch");
+    let group = group_of(pod).filter(|_| !is_read_only(volume));
+    blocking(move || {
+        if let Some(group) = group
+            && !mark.exists()
+            && !(only_top && ownership::is_fine(&path, group))
+        {
+            ownership::give(&path, group)?;
+        }
+        std::fs::create_dir_all(&mark).map_err(|error| error.to_string())?;
+        Ok(path)
+    })
+    .await
+}
+
+/// Whether no container of the pod may write to the volume.
+pub(crate) fn is_read_only(volume: &Volume) -> bool {
+    let of_claim = volume.persistent_volume_claim.as_ref().and_then(|it| it.read_only);
+    let of_nfs = volume.nfs.as_ref().and_then(|it| it.read_only);
+    let of_csi = volume.csi.as_ref().and_then(|it| it.read_only);
+    of_claim.or(of_nfs).or(of_csi).unwrap_or_default()
+}
+
+async fn mount_nfs(
+    nfs: &NFSVolumeSource,
+    mut options: Vec<String>,
+    target: PathBuf,
+) -> Result<PathBuf, String> {
+    if is_mounted(&target) {
+        return Ok(target);
+    }
+    std::fs::create_dir_all(&target).map_err(|error| error.to_string())?;
+    if nfs.read_only.unwrap_or_default() {
+        options.push("ro".to_owned());
+    }
+    let server = if nfs.server.contains(':') {
+        format!("[{}]", nfs.server.trim_matches(['[', ']']))
+    } else {
+        nfs.server.clone()
+    };
+    let mut command = crate::command::command("mount");
+    command.args(["-t", "nfs"]).kill_on_drop(true);
+    if !options.is_empty() {
+        command.arg("-o").arg(options.join(","));
+    }
+    // What comes from the API is never taken for an option of the program.
+    command.arg("--").arg(format!("{server}:{}", nfs.path)).arg(&target);
+    let output = command.output().await.map_err(|error| format!("mount: {error}"))?;
+    if output.status.success() {
+        return Ok(target);
+    }
+    let why = String::from_utf8_lossy(&output.stderr);
+    Err(format!("mount failed: {}\nOutput: {}", output.status, why.trim()))
+}

@@ -1,0 +1,183 @@
+//! The folders of this node that are volumes, for the provisioner `kijabi/local-path`.
+//!
+//! Owns: making them, and taking them away when their volume is deleted. Must not know: claims. The
+//! volume's finalizer goes last, so that a volume is only gone when its data is; while the agent is
+//! down, both stay.
+
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kijabi_base::tasks::Shutdown;
+use kijabi_client::cache::spawn_watch;
+use kijabi_client::volumes::{PROVISIONED_BY, annotation, phase_of};
+use kijabi_client::{Cache, Key, WorkQueue};
+use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::runtime::watcher;
+use serde_json::json;
+
+use super::blocking;
+
+const PROVISIONER: &str = "kijabi/local-path";
+const FINALIZER: &str = "kijabi/local-path";
+const ROOT_NOTE: &str = "kijabi/local-path";
+const NODE_LABEL: &str = "kijabi/node";
+
+/// The folders of one node.
+#[derive(Clone)]
+pub(crate) struct Folders {
+    root: PathBuf,
+    node: Arc<str>,
+}
+
+// Differs from Kubernetes: a volume of this kind may take all the room there is; its size is not
+// enforced.
+impl Folders {
+    pub(crate) fn new(root: PathBuf, node: &str) -> Self {
+        Self { root, node: node.into() }
+    }
+
+    /// The folder of a volume that was made for this node; none if it is another kind of volume.
+    fn own(&self, volume: &PersistentVolume) -> Option<PathBuf> {
+        let of = |name| volume.metadata.labels.as_ref()?.get(name).map(String::as_str);
+        let is_own = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
+            && of(NODE_LABEL) == Some(&*self.node);
+        let path = PathBuf::from(&volume.spec.as_ref()?.local.as_ref()?.path);
+        // Whoever writes volumes must not be able to have other folders made or deleted.
+        let name = path.strip_prefix(&self.root).ok()?;
+        let is_below = matches!(name.components().collect::<Vec<_>>()[..], [Component::Normal(_)]);
+        (is_own && is_below).then_some(path)
+    }
+
+    /// The same, and the folder is there. Everybody in a pod may write to it.
+    pub(super) fn make_own(&self, volume: &PersistentVolume) -> Result<Option<PathBuf>, String> {
+        let Some(path) = self.own(volume) else { return Ok(None) };
+        if !path.exists() {
+            make(&self.root, &path).map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+        Ok(Some(path))
+    }
+
+    /// Says where the folders are, and takes those away whose volumes are deleted, until `shutdown`.
+    pub(crate) async fn run(self, client: kube::Client, shutdown: Shutdown) {
+        let (cache, queue) = (Cache::<PersistentVolume>::new(&[]), Arc::new(WorkQueue::new()));
+        cache.feed(&queue);
+        let own = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
+        let all: Api<PersistentVolume> = Api::all(client.clone());
+        spawn_watch("local-volumes", all.clone(), own, cache.clone(), shutdown.clone());
+        let work = async {
+            self.announce(&client).await;
+            loop {
+                let key: Key = queue.next().await;
+                let outcome = match cache.get(&key) {
+                    Some(volume) => self.follow(&all, &volume).await,
+                    None => Ok(()),
+                };
+                queue.done(&key);
+                match outcome {
+                    Ok(()) => drop(queue.forget(&key)),
+                    Err(error) => {
+                        tracing::warn!(volume = %key, %error, "the volume's folder stays for now");
+                        queue.retry(key);
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = work => {}
+        }
+    }
+
+    async fn announce(&self, client: &kube::Client) {
+        let nodes: Api<Node> = Api::all(client.clone());
+        let note = json!({"metadata": {"annotations": {ROOT_NOTE: self.root}}});
+        while let Err(error) =
+            nodes.patch(&self.node, &PatchParams::default(), &Patch::Merge(&note)).await
+        {
+            tracing::debug!(%error, "the node does not say yet where its volumes are");
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    }
+
+    async fn follow(
+        &self,
+        volumes: &Api<PersistentVolume>,
+        volume: &PersistentVolume,
+    ) -> Result<(), String> {
+        let finalizers = volume.metadata.finalizers.as_deref().unwrap_or_default();
+        let is_due = volume.metadata.deletion_timestamp.is_some()
+            && finalizers.iter().any(|one| one == FINALIZER)
+            && phase_of(volume) != "Bound";
+        if !is_due {
+            return Ok(());
+        }
+        let spec = volume.spec.as_ref();
+        let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+        if let Some(path) = self.own(volume).filter(|_| policy == Some("Delete")) {
+            let shown = path.display().to_string();
+            blocking(move || match std::fs::remove_dir_all(&path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    Err(format!("{}: {error}", path.display()))
+                }
+                _ => Ok(()),
+            })
+            .await?;
+            tracing::info!(folder = shown, "removed the folder of a deleted volume");
+        }
+        let mut freed = volume.clone();
+        freed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        match volumes.replace(name, &PostParams::default(), &freed).await {
+            // Gone or changed: then the watch brings it back here.
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            outcome => outcome.map(drop).map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// Other users of the node do not get past the folder above.
+fn make(root: &Path, path: &Path) -> std::io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+    std::fs::create_dir(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_folders_of_this_node_below_its_root_are_made_or_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("volumes");
+        let folders = Folders::new(root.clone(), "a");
+        let volume = |path: PathBuf, node: &str, by: &str| -> PersistentVolume {
+            serde_json::from_value(json!({
+                "metadata": {"labels": {NODE_LABEL: node}, "annotations": {PROVISIONED_BY: by}},
+                "spec": {"local": {"path": path}}}))
+            .unwrap()
+        };
+        for (path, node, by, is_own) in [
+            (root.join("pvc-1"), "a", PROVISIONER, true),
+            (root.join("pvc-1"), "b", PROVISIONER, false),
+            (root.join("pvc-1"), "a", "other", false),
+            (root.clone(), "a", PROVISIONER, false),
+            (root.join("../x"), "a", PROVISIONER, false),
+            (root.join("x/../../y"), "a", PROVISIONER, false),
+            (PathBuf::from("/etc"), "a", PROVISIONER, false),
+        ] {
+            let found = folders.own(&volume(path.clone(), node, by));
+            assert_eq!(found, is_own.then(|| path.clone()), "{path:?} {node} {by}");
+        }
+        let own = volume(root.join("pvc-1"), "a", PROVISIONER);
+        let made = folders.make_own(&own).unwrap().unwrap();
+        std::fs::write(made.join("data"), "x").unwrap();
+        folders.make_own(&own).unwrap();
+        assert!(made.join("data").exists(), "what is there stays");
+        assert_eq!(std::fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o777);
+    }
+}

@@ -1,0 +1,116 @@
+//! Gives what is in a volume to a pod's group (`fsGroup`).
+//!
+//! Other pods may be writing to the volume meanwhile and put symlinks where folders were. So no name is
+//! looked up from the top: each folder is opened in its parent, and links are never followed.
+
+use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::limits::VOLUME_DEPTH_MAX;
+
+const FILE: u32 = 0o660;
+const FOLDER: u32 = 0o2770;
+
+/// Whether a volume's top is as a pod of this group needs it. With `fsGroupChangePolicy:
+/// OnRootMismatch` the rest is then believed to be so, too.
+pub(super) fn is_fine(root: &Path, group: u32) -> bool {
+    std::fs::metadata(root).is_ok_and(|it| it.gid() == group && it.mode() & FOLDER == FOLDER)
+}
+
+/// Gives a volume with all that is in it to a group. Blocking.
+pub(super) fn give(root: &Path, group: u32) -> Result<(), String> {
+    let shown = root.display();
+    let failed = |error: std::io::Error| format!("applyFSGroup failed for {shown}: {error}");
+    let top = open(rustix::fs::CWD, root).map_err(|error| failed(error.into()))?;
+    set(&top, group).map_err(failed)?;
+    let mut open_folders = vec![(names(&top).map_err(failed)?, top)];
+    while let Some((left, folder)) = open_folders.last_mut() {
+        let Some(name) = left.pop() else {
+            open_folders.pop();
+            continue;
+        };
+        let Ok(entry) = open(&*folder, Path::new(&name)) else {
+            // Gone, or a link: that has no mode of its own.
+            let link = place(folder).join(&name);
+            let _ = std::os::unix::fs::lchown(link, None, Some(group));
+            continue;
+        };
+        if set(&entry, group).map_err(failed)? {
+            if open_folders.len() >= VOLUME_DEPTH_MAX {
+                return Err(format!("{shown} has more than {VOLUME_DEPTH_MAX} levels of folders"));
+            }
+            open_folders.push((names(&entry).map_err(failed)?, entry));
+        }
+    }
+    Ok(())
+}
+
+fn open(folder: impl AsFd, name: &Path) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::openat(folder, name, flags, Mode::empty())?;
+    let kind = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(&opened)?.st_mode);
+    if kind == rustix::fs::FileType::Symlink {
+        return Err(rustix::io::Errno::LOOP);
+    }
+    Ok(opened)
+}
+
+/// The path under which this process reaches an opened file, whatever its name is by now.
+fn place(opened: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", opened.as_raw_fd()).into()
+}
+
+fn names(folder: &OwnedFd) -> std::io::Result<Vec<OsString>> {
+    let entries = std::fs::read_dir(place(folder))?;
+    entries.map(|entry| entry.map(|entry| entry.file_name())).collect()
+}
+
+/// Sets group and mode of one file, and tells whether it is a folder.
+fn set(opened: &OwnedFd, group: u32) -> std::io::Result<bool> {
+    let path = place(opened);
+    let before = std::fs::metadata(&path)?;
+    let wanted = before.mode() & 0o7777 | if before.is_dir() { FOLDER } else { FILE };
+    if before.gid() != group {
+        std::os::unix::fs::chown(&path, None, Some(group))?;
+    }
+    if before.gid() != group || before.mode() & 0o7777 != wanted {
+        std::fs::set_permissions(&path, Permissions::from_mode(wanted))?;
+    }
+    Ok(before.is_dir())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_in_a_volume_is_given_and_nothing_outside() {
+        let outside = tempfile::tempdir().unwrap();
+        let secret = outside.path().join("secret");
+        std::fs::write(&secret, "x").unwrap();
+        std::fs::set_permissions(&secret, Permissions::from_mode(0o600)).unwrap();
+        let volume = tempfile::tempdir().unwrap();
+        let at = |name: &str| volume.path().join(name);
+        std::fs::create_dir_all(at("a/b")).unwrap();
+        std::fs::write(at("a/b/file"), "x").unwrap();
+        std::fs::set_permissions(at("a/b/file"), Permissions::from_mode(0o700)).unwrap();
+        std::os::unix::fs::symlink(&secret, at("a/link")).unwrap();
+        std::os::unix::fs::symlink(outside.path(), at("folder")).unwrap();
+        assert!(!is_fine(volume.path(), 9));
+        give(volume.path(), 9).unwrap();
+        let stat = |path: &Path| {
+            let it = std::fs::metadata(path).unwrap();
+            (it.mode() & 0o7777, it.gid())
+        };
+        assert!(is_fine(volume.path(), 9));
+        assert_eq!(stat(&at("a/b")), (0o2775, 9));
+        assert_eq!(stat(&at("a/b/file")), (0o760, 9));
+        assert_eq!(std::fs::symlink_metadata(at("a/link")).unwrap().gid(), 9);
+        assert_eq!(stat(&secret), (0o600, 0));
+    }
+}

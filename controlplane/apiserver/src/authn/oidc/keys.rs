@@ -1,0 +1,192 @@
+//! The keys of an issuer.
+//!
+//! Owns: finding and keeping them. A token with a key that is not known makes them be read anew, but not all the
+//! time: anybody can send one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use kijabi_base::clock::{self, Instant};
+use parking_lot::RwLock;
+use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
+use serde_json::{Value, json};
+
+use super::file::Issuer;
+use crate::admission::Objects;
+use crate::outbound::Destination;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The wait between two tries to read the keys.
+const PAUSE: Duration = Duration::from_secs(10);
+/// Keys of one issuer.
+const KEYS_MAX: usize = 100;
+
+/// The keys.
+pub(crate) struct Keys {
+    issuer: String,
+    discovery: Destination,
+    authority: String,
+    objects: Arc<dyn Objects>,
+    known: RwLock<Arc<Vec<Key>>>,
+    read: tokio::sync::Mutex<Option<Instant>>,
+}
+
+/// A public key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Key {
+    id: String,
+    public: Public,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Public {
+    Rsa {
+        n: Vec<u8>,
+        e: Vec<u8>,
+    },
+    /// The name of the curve and an uncompressed point.
+    Curve(String, Vec<u8>),
+}
+
+fn destination(url: &str, authority: &str) -> Result<Destination, String> {
+    Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))
+}
+
+impl Keys {
+    pub(super) fn new(issuer: &Issuer, objects: Arc<dyn Objects>) -> Result<Self, String> {
+        let url = match issuer.discovery_url.as_str() {
+            "" => format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/')),
+            url => url.to_owned(),
+        };
+        Ok(Self {
+            issuer: issuer.url.clone(),
+            discovery: destination(&url, &issuer.certificate_authority)?,
+            authority: issuer.certificate_authority.clone(),
+            objects,
+            known: RwLock::default(),
+            read: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Reads the keys until that has worked once.
+    pub(crate) async fn prepare(self: Arc<Self>) {
+        while let Err(why) = self.refresh().await {
+            tracing::warn!(issuer = self.issuer, why, "the issuer's keys cannot be read yet");
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Whether one of the keys has signed `message`.
+    pub(super) async fn verify(
+        &self,
+        id: &str,
+        algorithm: &str,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<bool, String> {
+        let has_signed = || {
+            let known = self.known.read().clone();
+            let mut fitting = known.iter().filter(|key| id.is_empty() || key.id == id);
+            fitting.any(|key| key.public.has_signed(algorithm, message, signature))
+        };
+        if has_signed() {
+            return Ok(true);
+        }
+        if self.known.read().is_empty() {
+            self.refresh()
+                .await
+                .map_err(|why| format!("oidc: authenticator not initialized: {why}"))?;
+        } else if let Err(why) = self.refresh().await {
+            tracing::debug!(issuer = self.issuer, why, "the issuer's keys are not read anew");
+        }
+        Ok(has_signed())
+    }
+
+    async fn refresh(&self) -> Result<(), String> {
+        let mut read = self.read.lock().await;
+        if read.is_some_and(|at| clock::now().duration_since(at) < PAUSE) {
+            return Ok(());
+        }
+        *read = Some(clock::now());
+        let found = self.ask(&self.discovery).await?;
+        if found["issuer"] != self.issuer.as_str() {
+            return Err(format!(
+                "issuer URL provided to client ({:?}) did not match the issuer URL returned by \
+                 provider ({})",
+                self.issuer, found["issuer"]
+            ));
+        }
+        let url = found["jwks_uri"].as_str().unwrap_or_default();
+        let keys = self.ask(&destination(url, &self.authority)?).await?;
+        let keys = keys["keys"].as_array().into_iter().flatten().take(KEYS_MAX);
+        let keys: Vec<Key> = keys.filter_map(Key::of).collect();
+        if keys.is_empty() {
+            return Err("the issuer has no keys that can be used".into());
+        }
+        *self.known.write() = Arc::new(keys);
+        Ok(())
+    }
+
+    async fn ask(&self, destination: &Destination) -> Result<Value, String> {
+        let bytes = destination.get(&*self.objects, TIMEOUT).await?;
+        serde_json::from_slice(&bytes).map_err(|error| error.to_string())
+    }
+}
+
+impl Key {
+    fn of(jwk: &Value) -> Option<Self> {
+        let bytes = |field: &str| URL_SAFE_NO_PAD.decode(jwk[field].as_str()?).ok();
+        if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
+            return None;
+        }
+        let public = match jwk["kty"].as_str()? {
+            "RSA" => Public::Rsa { n: bytes("n")?, e: bytes("e")? },
+            "EC" => {
+                let point = [&[4][..], &bytes("x")?, &bytes("y")?].concat();
+                Public::Curve(jwk["crv"].as_str()?.to_owned(), point)
+            }
+            _ => return None,
+        };
+        Some(Self { id: jwk["kid"].as_str().unwrap_or_default().to_owned(), public })
+    }
+}
+
+fn of_rsa(algorithm: &str) -> Option<&'static RsaParameters> {
+    Some(match algorithm {
+        "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
+        "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
+        "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
+        "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
+        "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
+        "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
+        _ => return None,
+    })
+}
+
+impl Public {
+    fn has_signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+        match self {
+            Self::Rsa { n, e } => of_rsa(algorithm).is_some_and(|parameters| {
+                RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).is_ok()
+            }),
+            Self::Curve(curve, point) => {
+                let algorithm = match (curve.as_str(), algorithm) {
+                    ("P-256", "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
+                    ("P-384", "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+                    _ => return false,
+                };
+                UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Keys {
+    /// Keys that need not be asked for.
+    pub(super) fn know(&self, jwks: &[Value]) {
+        *self.known.write() = Arc::new(jwks.iter().filter_map(Key::of).collect());
+    }
+}

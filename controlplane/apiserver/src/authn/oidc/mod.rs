@@ -1,0 +1,107 @@
+//! Tokens of other issuers, by OpenID Connect.
+//!
+//! Owns: which issuers are believed, and what of a token's claims makes a user. Must not know: the tokens of
+//! service accounts. A token is looked at only if it says that one of these issuers has signed it.
+
+mod claims;
+pub(crate) mod file;
+mod keys;
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kijabi_base::clock;
+use serde_json::Value;
+
+use self::claims::Mapping;
+use self::file::{Issuer, Jwt};
+use self::keys::Keys;
+use crate::admission::Objects;
+use crate::user::User;
+
+/// No token is longer.
+const TOKEN_BYTES_MAX: usize = 64 * 1024;
+/// How far the clocks of issuer and reader may differ, in seconds, for the beginning of a token.
+const LEEWAY_SECONDS: i64 = 300;
+
+/// One issuer.
+pub(crate) struct Authenticator {
+    issuer: Issuer,
+    mapping: Mapping,
+    keys: Arc<Keys>,
+    algorithms: Vec<String>,
+}
+
+impl Authenticator {
+    /// The authenticator that `settings` describe, or what is wrong with them.
+    pub(crate) fn new(
+        settings: Jwt,
+        algorithms: Vec<String>,
+        objects: Arc<dyn Objects>,
+    ) -> Result<Self, String> {
+        settings.issuer.check()?;
+        let mapping = Mapping::new(&settings)?;
+        let keys = Arc::new(Keys::new(&settings.issuer, objects)?);
+        Ok(Self { issuer: settings.issuer, mapping, keys, algorithms })
+    }
+
+    /// The keys, which are asked for when the server starts.
+    pub(crate) fn keys(&self) -> &Arc<Keys> {
+        &self.keys
+    }
+
+    /// Whether a token says that it is of this issuer.
+    pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
+        let claims = token.split('.').nth(1).filter(|_| token.len() <= TOKEN_BYTES_MAX);
+        claims.and_then(part).is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
+    }
+
+    /// Whose token this is, or why it does not hold.
+    pub(crate) async fn authenticate(&self, token: &str) -> Result<User, String> {
+        let (message, signature) = token.rsplit_once('.').ok_or("oidc: malformed jwt")?;
+        let (header, claims) = message.split_once('.').ok_or("oidc: malformed jwt")?;
+        let header = part(header).ok_or("oidc: malformed jwt header")?;
+        let algorithm = header["alg"].as_str().unwrap_or_default();
+        if !self.algorithms.iter().any(|one| one == algorithm) {
+            return Err(format!("oidc: id token signed with unsupported algorithm {algorithm:?}"));
+        }
+        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|error| error.to_string())?;
+        let id = header["kid"].as_str().unwrap_or_default();
+        if !self.keys.verify(id, algorithm, message.as_bytes(), &signature).await? {
+            return Err("oidc: failed to verify signature".into());
+        }
+        let claims = part(claims).ok_or("oidc: malformed jwt payload")?;
+        self.check(&claims)?;
+        self.mapping.user(&claims)
+    }
+
+    fn check(&self, claims: &Value) -> Result<(), String> {
+        let named = |audience: &String| {
+            let mut all = claims["aud"].as_array().into_iter().flatten();
+            claims["aud"] == audience.as_str() || all.any(|one| one == audience.as_str())
+        };
+        if !self.issuer.audiences.iter().any(named) {
+            return Err(format!(
+                "oidc: expected audience in {:?} got {}",
+                self.issuer.audiences, claims["aud"]
+            ));
+        }
+        let now = (clock::wall_ms() / 1_000) as i64;
+        let time = |claim: &str| claims[claim].as_f64().map(|seconds| seconds as i64);
+        if time("exp").is_none_or(|end| end < now) {
+            return Err("oidc: token is expired".into());
+        }
+        if time("nbf").is_some_and(|start| start > now + LEEWAY_SECONDS) {
+            return Err("oidc: current time before the nbf (not before) time".into());
+        }
+        Ok(())
+    }
+}
+
+fn part(text: &str) -> Option<Value> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests;

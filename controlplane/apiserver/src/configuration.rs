@@ -1,0 +1,69 @@
+//! Configuration files in the form of Kubernetes objects, in YAML or JSON.
+//!
+//! Owns: that a file is of the expected kind and has no unknown fields. Must not know: what it sets.
+
+use std::path::{Path, PathBuf};
+
+use kijabi_meta::codec::{self, Expected, Media};
+use serde::de::DeserializeOwned;
+
+/// Why a configuration file cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {why}", path.display())]
+pub struct BadConfiguration {
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong with it.
+    pub why: String,
+}
+
+/// Reads a file that must be of `kind` in one of the versions of `group`, the preferred one first.
+pub(crate) fn read<T: DeserializeOwned>(
+    path: &Path,
+    group: &str,
+    versions: &[&str],
+    kind: &str,
+) -> Result<T, BadConfiguration> {
+    let bytes = std::fs::read(path).map_err(|error| bad(path, &error))?;
+    parse(&bytes, group, versions, kind).map_err(|why| bad(path, &why))
+}
+
+/// The error that names the file.
+pub(crate) fn bad(path: &Path, why: &dyn std::fmt::Display) -> BadConfiguration {
+    BadConfiguration { path: path.to_owned(), why: why.to_string() }
+}
+
+/// The same for the contents of a file.
+pub(crate) fn parse<T: DeserializeOwned>(
+    bytes: &[u8],
+    group: &str,
+    versions: &[&str],
+    kind: &str,
+) -> Result<T, String> {
+    let mut last = format!("no kind {kind:?} is registered");
+    for version in versions {
+        let expected = Expected { group, version, kind };
+        let decoded = match codec::decode(bytes, Media::Yaml, expected) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                last = error.to_string();
+                continue;
+            }
+        };
+        let mut object = decoded.object;
+        if object["apiVersion"] != format!("{group}/{version}") || object["kind"] != kind {
+            last = format!(
+                "no kind {} is registered for version {}",
+                object["kind"], object["apiVersion"]
+            );
+            continue;
+        }
+        if let Some(fields) = object.as_object_mut() {
+            for field in ["apiVersion", "kind", "metadata"] {
+                fields.remove(field);
+            }
+        }
+        return serde_json::from_value(object).map_err(|error| error.to_string());
+    }
+    Err(last)
+}

@@ -1,0 +1,173 @@
+//! WebSocket as a server: the handshake, SPDY carried in messages, and answers that come in some.
+//!
+//! Owns: subprotocols and the end of a conversation. Must not know: what channels mean.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::{SinkExt as _, Stream, StreamExt as _};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http_body_util::BodyDataStream;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use kijabi_base::net::LINGER;
+use kijabi_base::tasks::{self, Shutdown};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::spdy::PIECE_BYTES_MAX;
+use crate::body;
+use crate::exchange::Response;
+use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use crate::status::ApiError;
+
+/// The subprotocol in which a message is a piece of an answer.
+const BYTES: &str = "binary.k8s.io";
+/// The same as text.
+const BASE64: &str = "base64.binary.k8s.io";
+
+/// A client's connection, in messages.
+pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// Whether a client asks for WebSocket.
+pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
+    let protocol = headers.get(header::UPGRADE);
+    protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// The subprotocols that a client offers, in its order; none if it does not ask for WebSocket.
+pub(super) fn offered(headers: &HeaderMap) -> Vec<&str> {
+    if !is_asked(headers) {
+        return Vec::new();
+    }
+    let lists = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let lists = lists.filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim).collect()
+}
+
+/// The answer that begins a conversation in `protocol`, which is empty if the client offers none.
+pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Response, ApiError> {
+    let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) else {
+        return Err(ApiError::bad_request("missing Sec-WebSocket-Key"));
+    };
+    let accepted = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
+    let protocol = HeaderValue::from_str(protocol);
+    let (Ok(accepted), Ok(protocol)) = (accepted, protocol) else {
+        return Err(ApiError::bad_request("invalid subprotocol"));
+    };
+    let mut response = http::Response::new(body::full(""));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    crate::forward::ask_for(headers, HeaderValue::from_static("websocket"));
+    headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
+    if !protocol.is_empty() {
+        headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
+    }
+    Ok(response)
+}
+
+/// The connection, once the answer is sent.
+pub(super) async fn open(client: OnUpgrade) -> Option<Socket> {
+    let connection = TokioIo::new(client.await.ok()?);
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
+    Some(WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await)
+}
+
+/// Says goodbye and waits for the client to do the same, so that it has read everything before.
+pub(super) async fn close<R>(to_client: &mut impl Sender, mut from_client: R)
+where
+    R: Stream<Item = Result<Message, Error>> + Unpin,
+{
+    let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+    let goodbye = async {
+        if to_client.send(Message::Close(Some(frame))).await.is_ok() {
+            while let Some(Ok(_)) = from_client.next().await {}
+        }
+    };
+    // Who does not answer is not waited for.
+    let _ = tokio::time::timeout(LINGER, goodbye).await;
+}
+
+/// Where messages to a client go.
+pub(super) trait Sender: futures::Sink<Message, Error = Error> + Unpin + Send {}
+
+impl<T: futures::Sink<Message, Error = Error> + Unpin + Send> Sender for T {}
+
+/// Passes on bytes that the client has in messages, until one side ends.
+pub(super) async fn tunnel(client: OnUpgrade, node: impl AsyncRead + AsyncWrite) {
+    let Some(socket) = open(client).await else { return };
+    let (mut to_client, mut from_client) = socket.split();
+    let (mut reader, mut writer) = tokio::io::split(node);
+    let there = async {
+        while let Some(Ok(message)) = from_client.next().await {
+            // TLS may hold the last bytes back until it is told to send them.
+            if message.is_binary()
+                && (writer.write_all(&message.into_data()).await.is_err()
+                    || writer.flush().await.is_err())
+            {
+                // The other direction says when it is over.
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+    let back = async {
+        let mut piece = vec![0; PIECE_BYTES_MAX];
+        while let Ok(count @ 1..) = reader.read(&mut piece).await {
+            let said = Bytes::copy_from_slice(piece.get(..count).unwrap_or_default());
+            if to_client.send(Message::Binary(said)).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        () = there => {}
+        () = back => close(&mut to_client, from_client).await,
+    }
+}
+
+/// Sends what an answer has, each piece as a message: the bytes, or text in base64.
+pub(crate) fn send(
+    headers: &HeaderMap,
+    client: OnUpgrade,
+    answer: Response,
+    shutdown: &Shutdown,
+) -> Result<Response, ApiError> {
+    let offered = offered(headers);
+    let known = offered.iter().find(|one| [BYTES, BASE64].contains(one));
+    if known.is_none() && !offered.is_empty() {
+        return Err(ApiError::bad_request("no supported WebSocket subprotocol"));
+    }
+    let protocol = known.copied().unwrap_or_default();
+    let response = accept(headers, protocol)?;
+    let is_text = protocol == BASE64;
+    tasks::spawn_until("websocket-answer", shutdown.clone(), async move {
+        let Some(socket) = open(client).await else { return };
+        let (mut to_client, mut from_client) = socket.split();
+        let mut pieces = BodyDataStream::new(answer.into_body());
+        let telling = async {
+            while let Some(Ok(piece)) = pieces.next().await {
+                let message = if is_text {
+                    Message::text(STANDARD.encode(&piece))
+                } else {
+                    Message::Binary(piece)
+                };
+                if to_client.send(message).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            // A client may go while there is nothing to tell it.
+            () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
+            () = telling => {}
+        }
+        close(&mut to_client, from_client).await;
+    });
+    Ok(response)
+}

@@ -1,0 +1,83 @@
+//! How many seats the requests of a level want over time.
+//!
+//! Owns: the figures from which the seats are divided anew: the most that were wanted in a period, and what
+//! is mostly wanted, which falls slowly after a burst.
+
+use kijabi_base::clock::Instant;
+
+/// How much of the former level of demand is left after a period without any.
+const MEMORY: f64 = 0.977;
+
+/// The demand of one level.
+#[derive(Debug)]
+pub(super) struct Demand {
+    now: usize,
+    since: Instant,
+    seconds: f64,
+    sum: f64,
+    sum_of_squares: f64,
+    most: usize,
+    smoothed: f64,
+}
+
+/// The demand of a period.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Wanted {
+    /// The most at a time.
+    pub(super) most: usize,
+    /// What is mostly wanted, with that of the periods before.
+    pub(super) smoothed: f64,
+}
+
+impl Demand {
+    pub(super) fn new(at: Instant) -> Self {
+        let (sum, sum_of_squares) = (0.0, 0.0);
+        Self { now: 0, since: at, seconds: 0.0, sum, sum_of_squares, most: 0, smoothed: 0.0 }
+    }
+
+    /// So many seats are wanted from `at` on.
+    pub(super) fn set(&mut self, seats: usize, at: Instant) {
+        let seconds = at.duration_since(self.since).as_secs_f64();
+        let value = self.now as f64;
+        self.seconds += seconds;
+        self.sum += value * seconds;
+        self.sum_of_squares += value * value * seconds;
+        (self.now, self.since) = (seats, at);
+        self.most = self.most.max(seats);
+    }
+
+    /// Ends a period.
+    pub(super) fn take(&mut self, at: Instant) -> Wanted {
+        self.set(self.now, at);
+        let seconds = self.seconds.max(f64::MIN_POSITIVE);
+        let mean = self.sum / seconds;
+        let deviation = (self.sum_of_squares / seconds - mean * mean).max(0.0).sqrt();
+        let envelope = mean + deviation;
+        self.smoothed = envelope.max(MEMORY * self.smoothed + (1.0 - MEMORY) * envelope);
+        let wanted = Wanted { most: self.most, smoothed: self.smoothed };
+        (self.seconds, self.sum, self.sum_of_squares, self.most) = (0.0, 0.0, 0.0, self.now);
+        wanted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kijabi_base::clock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_is_remembered_for_a_while() {
+        let start = clock::now();
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        let mut demand = Demand::new(start);
+        demand.set(10, at(0));
+        demand.set(0, at(10));
+        assert_eq!(demand.take(at(10)), Wanted { most: 10, smoothed: 10.0 });
+        let after = demand.take(at(20));
+        assert_eq!(after.most, 0);
+        assert!((after.smoothed - 9.77).abs() < 0.001, "{after:?}");
+    }
+}

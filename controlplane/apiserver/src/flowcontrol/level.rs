@@ -1,0 +1,228 @@
+//! One priority level at work: requests wait for seats, have them, and give them back.
+//!
+//! Owns: waking those whose turn it is, and how long clients are asked to stay away. Whoever leaves, be it
+//! from its seats or from a queue, is noticed by its guard being dropped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::demand::Wanted;
+use super::queues::{Arrival, Place, Queues, Queuing};
+
+/// The longest that clients are asked to stay away, in seconds.
+const RETRY_SECONDS_MAX: u64 = 32;
+
+/// A level.
+#[derive(Debug)]
+pub(super) struct Level {
+    queues: Mutex<Queues<oneshot::Sender<Seat>>>,
+    refused: Mutex<Refused>,
+}
+
+/// The seats of one request until it is dropped.
+#[derive(Debug)]
+pub(super) struct Seat {
+    level: Arc<Level>,
+    place: Place,
+    width: usize,
+    since: Instant,
+}
+
+/// A request that waits until it is dropped.
+struct Turn<'a> {
+    level: &'a Arc<Level>,
+    place: u32,
+    id: u64,
+}
+
+/// Why a request gets no seats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// There is no room to wait.
+    QueueFull,
+    /// Nobody waits in this level.
+    Concurrency,
+    /// It has waited too long.
+    Timeout,
+}
+
+/// How many were refused lately.
+#[derive(Debug)]
+struct Refused {
+    second: Instant,
+    count: u64,
+    retry: u64,
+}
+
+impl Refusal {
+    /// The word in metrics.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::QueueFull => "queue-full",
+            Self::Concurrency => "concurrency-limit",
+            Self::Timeout => "time-out",
+        }
+    }
+}
+
+impl Level {
+    pub(super) fn new() -> Arc<Self> {
+        let now = clock::now();
+        let refused = Mutex::new(Refused { second: now, count: 0, retry: 1 });
+        Arc::new(Self { queues: Mutex::new(Queues::new(now)), refused })
+    }
+
+    /// Sets how requests wait.
+    pub(super) fn configure(&self, is_exempt: bool, queuing: Queuing) {
+        let mut queues = self.queues.lock();
+        (queues.is_exempt, queues.queuing) = (is_exempt, queuing);
+    }
+
+    /// Sets how many seats there are.
+    pub(super) fn resize(self: &Arc<Self>, seats: usize) {
+        self.queues.lock().seats = seats;
+        self.call_next();
+    }
+
+    /// Seats there are, those that are taken, and requests that wait.
+    pub(super) fn figures(&self) -> (usize, usize, usize) {
+        let queues = self.queues.lock();
+        (queues.seats, queues.used(), queues.waiting())
+    }
+
+    /// What was wanted since the last time.
+    pub(super) fn take_demand(&self) -> Wanted {
+        self.queues.lock().demand.take(clock::now())
+    }
+
+    /// Seats for a request; waits up to `patience` for them.
+    pub(super) async fn enter(
+        self: &Arc<Self>,
+        flow: u64,
+        width: usize,
+        patience: Duration,
+    ) -> Result<Seat, Refusal> {
+        let (sender, mine) = oneshot::channel();
+        let now = clock::now();
+        let (arrival, has_queues) = {
+            let mut queues = self.queues.lock();
+            (queues.arrive(flow, width, sender, now), queues.queuing.queues > 0)
+        };
+        let (place, id) = match arrival {
+            Arrival::Served(place) => return Ok(self.seat(place, width)),
+            Arrival::Refused if has_queues => return Err(Refusal::QueueFull),
+            Arrival::Refused => return Err(Refusal::Concurrency),
+            Arrival::Waits(place, id) => (place, id),
+        };
+        let _turn = Turn { level: self, place, id };
+        match tokio::time::timeout(patience, mine).await {
+            Ok(Ok(seat)) => Ok(seat),
+            _ => Err(Refusal::Timeout),
+        }
+    }
+
+    fn seat(self: &Arc<Self>, place: Place, width: usize) -> Seat {
+        Seat { level: self.clone(), place, width, since: clock::now() }
+    }
+
+    fn call_next(self: &Arc<Self>) {
+        let next = self.queues.lock().next(clock::now());
+        for (waiter, width, place) in next {
+            // Whoever has just left gives the seats back by dropping them.
+            drop(waiter.send(self.seat(place, width)));
+        }
+    }
+
+    /// Counts a refusal, and says for how many seconds the client should stay away: twice as long each
+    /// time that many are refused nevertheless.
+    pub(super) fn retry_after(&self) -> u64 {
+        let mut refused = self.refused.lock();
+        let now = clock::now();
+        let seconds = now.duration_since(refused.second).as_secs();
+        if seconds >= refused.retry {
+            if refused.count >= 3 * refused.retry && seconds < 2 * refused.retry {
+                refused.retry = (refused.retry * 2).min(RETRY_SECONDS_MAX);
+            } else if refused.count < refused.retry {
+                refused.retry = refused.retry.saturating_sub(seconds).max(1);
+            }
+            (refused.second, refused.count) = (now, 0);
+        }
+        refused.count += 1;
+        refused.retry
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let now = clock::now();
+        let seconds = now.duration_since(self.since).as_secs_f64();
+        self.level.queues.lock().leave(self.place, self.width, seconds, now);
+        self.level.call_next();
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.level.queues.lock().give_up(self.place, self.id, clock::now());
+        // A narrower one may have waited behind it.
+        self.level.call_next();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kijabi_base::tasks;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(15);
+
+    fn level(seats: usize) -> Arc<Level> {
+        let level = Level::new();
+        level.configure(false, Queuing { queues: 4, hand: 2, length_max: 2 });
+        level.resize(seats);
+        level
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn whoever_waits_gets_the_seats_of_those_who_leave() {
+        let level = level(1);
+        let first = level.enter(1, 1, PATIENCE).await.unwrap();
+        let waiting = level.clone();
+        let second = tasks::spawn("wait", async move { waiting.enter(1, 1, PATIENCE).await });
+        while level.figures().2 == 0 {
+            tokio::task::yield_now().await;
+        }
+        drop(first);
+        let second = second.await.unwrap().unwrap();
+        assert_eq!(level.figures(), (1, 1, 0));
+        // One that waits for too long, and one whose client leaves.
+        assert_eq!(level.enter(1, 1, PATIENCE).await.unwrap_err(), Refusal::Timeout);
+        let left = tokio::time::timeout(Duration::from_secs(1), level.enter(1, 1, PATIENCE)).await;
+        assert!(left.is_err());
+        assert_eq!(level.figures(), (1, 1, 0));
+        drop(second);
+        assert_eq!(level.figures(), (1, 0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_of_a_busy_level_are_asked_to_stay_away_longer() {
+        let level = level(1);
+        let mut last = 0;
+        for _ in 0..60 {
+            for _ in 0..50 {
+                last = level.retry_after();
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(last, RETRY_SECONDS_MAX);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        level.retry_after();
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(level.retry_after(), 1);
+    }
+}

@@ -1,0 +1,278 @@
+//! The requests of one level: those that have seats, and those that wait for some.
+//!
+//! Owns: whose turn it is. Each queue has a virtual clock that its requests take forward by the time they are
+//! expected to hold their seats; the queue that is furthest behind is next, so that flows get equal parts
+//! however many requests each sends. Must not know: who waits; a waiter is whatever the caller says.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kijabi_base::clock::Instant;
+
+use super::demand::Demand;
+use super::hand::deal;
+
+/// For how long a request is expected to hold its seats until it gives them back, in seconds.
+const EXPECTED: f64 = 60.0;
+
+/// How a level lets requests wait.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Queuing {
+    /// 0 if nobody waits.
+    pub(super) queues: u32,
+    pub(super) hand: u32,
+    pub(super) length_max: usize,
+}
+
+/// Which queue a request came through; none where there are no queues.
+pub(super) type Place = Option<u32>;
+
+#[derive(Debug)]
+struct Waiter<W> {
+    id: u64,
+    width: usize,
+    whom: W,
+}
+
+#[derive(Debug)]
+struct Queue<W> {
+    waiting: VecDeque<Waiter<W>>,
+    /// Requests of this queue that have seats.
+    served: usize,
+    clock: f64,
+}
+
+/// What becomes of a request that has come.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// It has its seats.
+    Served(Place),
+    /// It waits under this number.
+    Waits(u32, u64),
+    /// There is no room to wait, or nobody waits in this level.
+    Refused,
+}
+
+/// The state of a level.
+#[derive(Debug)]
+pub(super) struct Queues<W> {
+    pub(super) queuing: Queuing,
+    /// Seats there are.
+    pub(super) seats: usize,
+    pub(super) is_exempt: bool,
+    pub(super) demand: Demand,
+    used: usize,
+    wanted: usize,
+    /// Those that are not idle.
+    all: BTreeMap<u32, Queue<W>>,
+    /// How far a queue's clock would be that always had requests.
+    clock: f64,
+    at: Instant,
+    waiters: u64,
+}
+
+impl<W> Queues<W> {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            queuing: Queuing::default(),
+            seats: 0,
+            is_exempt: false,
+            demand: Demand::new(now),
+            used: 0,
+            wanted: 0,
+            all: BTreeMap::new(),
+            clock: 0.0,
+            at: now,
+            waiters: 0,
+        }
+    }
+
+    /// Seats that are taken.
+    pub(super) fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Requests that wait.
+    pub(super) fn waiting(&self) -> usize {
+        self.all.values().map(|queue| queue.waiting.len()).sum()
+    }
+
+    /// Lets the clock go on: the more queues share the seats, the slower.
+    fn advance(&mut self, now: Instant) {
+        let seconds = now.duration_since(self.at).as_secs_f64();
+        self.clock += seconds * self.used.min(self.seats) as f64 / self.all.len().max(1) as f64;
+        self.at = now;
+    }
+
+    fn want(&mut self, more: usize, less: usize, now: Instant) {
+        self.wanted = (self.wanted + more).saturating_sub(less);
+        self.demand.set(self.wanted, now);
+    }
+
+    /// A request that is wider than all seats gets in when it is alone.
+    fn fits(&self, width: usize) -> bool {
+        self.is_exempt || self.used + width <= self.seats || (self.used == 0 && self.seats > 0)
+    }
+
+    /// Takes a request in, or lets it wait if `whom` is still to be told.
+    pub(super) fn arrive(&mut self, flow: u64, width: usize, whom: W, now: Instant) -> Arrival {
+        self.advance(now);
+        let Queuing { queues, hand, length_max } = self.queuing;
+        if self.is_exempt || queues == 0 {
+            if !self.fits(width) {
+                return Arrival::Refused;
+            }
+            self.used += width;
+            self.want(width, 0, now);
+            return Arrival::Served(None);
+        }
+        let load = |queue: &u32| {
+            self.all.get(queue).map_or((0, 0), |queue| (queue.waiting.len(), queue.served))
+        };
+        let place = deal(flow, queues, hand).into_iter().min_by_key(load).unwrap_or_default();
+        let is_idle = self.all.values().all(|queue| queue.waiting.is_empty());
+        let can_go = is_idle && self.fits(width);
+        let clock = self.clock;
+        let fresh = || Queue { waiting: VecDeque::new(), served: 0, clock };
+        let queue = self.all.entry(place).or_insert_with(fresh);
+        if can_go {
+            queue.served += 1;
+            queue.clock += EXPECTED * width as f64;
+            self.used += width;
+            self.want(width, 0, now);
+            return Arrival::Served(Some(place));
+        }
+        if queue.waiting.len() >= length_max {
+            self.forget_if_idle(place);
+            return Arrival::Refused;
+        }
+        self.waiters += 1;
+        let id = self.waiters;
+        queue.waiting.push_back(Waiter { id, width, whom });
+        self.want(width, 0, now);
+        Arrival::Waits(place, id)
+    }
+
+    /// A request gives up waiting; nothing if it has its seats already.
+    pub(super) fn give_up(&mut self, place: u32, id: u64, now: Instant) {
+        self.advance(now);
+        let Some(queue) = self.all.get_mut(&place) else { return };
+        let Some(at) = queue.waiting.iter().position(|waiter| waiter.id == id) else { return };
+        let width = queue.waiting.remove(at).map_or(0, |waiter| waiter.width);
+        self.want(0, width, now);
+        self.forget_if_idle(place);
+    }
+
+    /// A request gives its seats back after `seconds`.
+    pub(super) fn leave(&mut self, place: Place, width: usize, seconds: f64, now: Instant) {
+        self.advance(now);
+        self.used = self.used.saturating_sub(width);
+        self.want(0, width, now);
+        let Some(place) = place else { return };
+        if let Some(queue) = self.all.get_mut(&place) {
+            queue.served = queue.served.saturating_sub(1);
+            // It was charged for what was expected.
+            queue.clock -= (EXPECTED - seconds) * width as f64;
+        }
+        self.forget_if_idle(place);
+    }
+
+    fn forget_if_idle(&mut self, place: u32) {
+        let is_idle = |queue: &Queue<W>| queue.waiting.is_empty() && queue.served == 0;
+        if self.all.get(&place).is_some_and(is_idle) {
+            self.all.remove(&place);
+        }
+    }
+
+    /// Those who get seats now, each with its width and place.
+    pub(super) fn next(&mut self, now: Instant) -> Vec<(W, usize, Place)> {
+        self.advance(now);
+        let mut served = Vec::new();
+        loop {
+            let waiting = self.all.iter().filter(|(_, queue)| !queue.waiting.is_empty());
+            let next = waiting.min_by(|(_, a), (_, b)| a.clock.total_cmp(&b.clock));
+            let Some((place, width)) =
+                next.and_then(|(place, queue)| Some((*place, queue.waiting.front()?.width)))
+            else {
+                return served;
+            };
+            // The others do not overtake a wide one, or it would never get in.
+            if !self.fits(width) {
+                return served;
+            }
+            let Some(queue) = self.all.get_mut(&place) else { return served };
+            let Some(waiter) = queue.waiting.pop_front() else { return served };
+            queue.served += 1;
+            queue.clock += EXPECTED * width as f64;
+            self.used += width;
+            served.push((waiter.whom, width, Some(place)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kijabi_base::clock;
+
+    use super::*;
+
+    fn queues(seats: usize, length_max: usize) -> Queues<&'static str> {
+        let mut queues = Queues::new(clock::now());
+        queues.queuing = Queuing { queues: 8, hand: 1, length_max };
+        queues.seats = seats;
+        queues
+    }
+
+    #[tokio::test]
+    async fn a_flow_that_sends_little_is_not_behind_one_that_sends_much() {
+        let (mut all, start) = (queues(1, 50), clock::now());
+        assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Served(Some(1))));
+        for _ in 0..20 {
+            assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Waits(1, _)));
+        }
+        all.arrive(2, 1, "little", start);
+        let mut order = Vec::new();
+        let mut now = start;
+        let mut place = Some(1);
+        while order.len() < 4 {
+            now += Duration::from_secs(1);
+            all.leave(place, 1, 1.0, now);
+            let next = all.next(now);
+            assert_eq!(next.len(), 1);
+            place = next[0].2;
+            order.push(next[0].0);
+        }
+        assert!(order[..2].contains(&"little"), "{order:?}");
+    }
+
+    #[tokio::test]
+    async fn seats_and_queues_have_an_end() {
+        let (mut all, now) = (queues(3, 1), clock::now());
+        assert_eq!(all.arrive(0, 2, "a", now), Arrival::Served(Some(0)));
+        let Arrival::Waits(0, id) = all.arrive(0, 2, "b", now) else { panic!("it has to wait") };
+        assert_eq!(all.arrive(0, 1, "c", now), Arrival::Refused);
+        // A narrow one does not overtake.
+        assert!(matches!(all.arrive(1, 1, "d", now), Arrival::Waits(1, _)));
+        assert!(all.next(now).len() <= 1);
+        all.give_up(0, id, now);
+        all.leave(Some(0), 2, 0.0, now);
+        all.next(now);
+        assert_eq!((all.used(), all.waiting()), (1, 0));
+        all.leave(Some(1), 1, 0.0, now);
+        assert_eq!((all.used(), all.all.len()), (0, 0));
+        // One that wants more than there is gets it when it is alone.
+        assert_eq!(all.arrive(0, 9, "e", now), Arrival::Served(Some(0)));
+    }
+
+    #[tokio::test]
+    async fn levels_without_queues_refuse_and_the_exempt_never() {
+        let (mut all, now) = (queues(1, 1), clock::now());
+        all.queuing = Queuing::default();
+        assert_eq!(all.arrive(0, 1, "a", now), Arrival::Served(None));
+        assert_eq!(all.arrive(0, 1, "b", now), Arrival::Refused);
+        all.is_exempt = true;
+        assert_eq!(all.arrive(0, 1, "c", now), Arrival::Served(None));
+        assert_eq!(all.used(), 2);
+    }
+}

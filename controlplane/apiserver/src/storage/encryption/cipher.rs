@@ -1,0 +1,156 @@
+//! The ciphers, in the forms of kube-apiserver.
+//!
+//! Owns: what stands before and behind the encrypted bytes.
+
+use aes::{Aes128, Aes192, Aes256};
+use aes_gcm::AesGcm;
+use aes_gcm::aead::generic_array::GenericArray;
+use aes_gcm::aead::generic_array::typenum::U12;
+use aes_gcm::aead::{AeadInPlace, KeyInit as _};
+use cbc::cipher::block_padding::Pkcs7;
+use cbc::cipher::{BlockDecryptMut as _, BlockEncryptMut as _, KeyIvInit as _};
+use crypto_secretbox::XSalsa20Poly1305;
+use kijabi_base::rng;
+
+const IV_BYTES: usize = 16;
+const TAG_BYTES: usize = 16;
+const FITS: &str = "the lengths were checked and an object is not that large";
+
+/// Which cipher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// AES-CBC, which does not notice changes of what is stored.
+    Cbc,
+    /// AES-GCM, bound to the object's key in the store.
+    Gcm,
+    /// XSalsa20 and Poly1305.
+    Box,
+}
+
+/// A cipher with its key.
+pub(super) enum Cipher {
+    /// AES-CBC.
+    Plain(Vec<u8>),
+    /// One that notices changes.
+    Sealed {
+        cipher: Box<dyn Detached>,
+        nonce_bytes: usize,
+        /// Whether an object can only be read where it was written.
+        is_bound: bool,
+        tag_is_first: bool,
+    },
+}
+
+/// A cipher with a tag that stands apart.
+pub(super) trait Detached: Send + Sync {
+    /// Encrypts in place and gives the tag.
+    fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8>;
+
+    /// Decrypts in place; `false` if the tag does not fit.
+    fn open(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool;
+}
+
+impl<C: AeadInPlace + Send + Sync> Detached for C {
+    fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8> {
+        let nonce = GenericArray::from_slice(nonce);
+        self.encrypt_in_place_detached(nonce, place, bytes).expect(FITS).to_vec()
+    }
+
+    fn open(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool {
+        let (nonce, tag) = (GenericArray::from_slice(nonce), GenericArray::from_slice(tag));
+        self.decrypt_in_place_detached(nonce, place, bytes, tag).is_ok()
+    }
+}
+
+impl std::fmt::Debug for Cipher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Cipher")
+    }
+}
+
+fn random(bytes: usize) -> Vec<u8> {
+    let mut random = vec![0; bytes];
+    rng::fill(&mut random);
+    random
+}
+
+impl Cipher {
+    /// A key whose length fits the cipher: 16, 24 or 32 bytes for AES, 32 for the other.
+    pub(super) fn new(kind: Kind, key: &[u8]) -> Self {
+        let cipher: Box<dyn Detached> = match (kind, key.len()) {
+            (Kind::Cbc, _) => return Self::Plain(key.to_vec()),
+            (Kind::Gcm, 16) => Box::new(AesGcm::<Aes128, U12>::new(GenericArray::from_slice(key))),
+            (Kind::Gcm, 24) => Box::new(AesGcm::<Aes192, U12>::new(GenericArray::from_slice(key))),
+            (Kind::Gcm, _) => Box::new(AesGcm::<Aes256, U12>::new(GenericArray::from_slice(key))),
+            (Kind::Box, _) => Box::new(XSalsa20Poly1305::new(GenericArray::from_slice(key))),
+        };
+        let is_box = kind == Kind::Box;
+        let nonce_bytes = if is_box { 24 } else { 12 };
+        Self::Sealed { cipher, nonce_bytes, is_bound: !is_box, tag_is_first: is_box }
+    }
+
+    /// Encrypts what is to be stored at `place`.
+    pub(super) fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Plain(key) => {
+                let iv = random(IV_BYTES);
+                let sealed = match key.len() {
+                    16 => cbc::Encryptor::<Aes128>::new_from_slices(key, &iv)
+                        .expect(FITS)
+                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                    24 => cbc::Encryptor::<Aes192>::new_from_slices(key, &iv)
+                        .expect(FITS)
+                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                    _ => cbc::Encryptor::<Aes256>::new_from_slices(key, &iv)
+                        .expect(FITS)
+                        .encrypt_padded_vec_mut::<Pkcs7>(value),
+                };
+                [iv, sealed].concat()
+            }
+            Self::Sealed { cipher, nonce_bytes, is_bound, tag_is_first } => {
+                let (nonce, mut sealed) = (random(*nonce_bytes), value.to_vec());
+                let place = if *is_bound { place } else { b"" };
+                let tag = cipher.seal(&nonce, place, &mut sealed);
+                if *tag_is_first {
+                    [nonce, tag, sealed].concat()
+                } else {
+                    [nonce, sealed, tag].concat()
+                }
+            }
+        }
+    }
+
+    /// What was stored at `place`; `None` if it was not written with this key.
+    pub(super) fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Plain(key) => {
+                let (iv, sealed) = stored.split_at_checked(IV_BYTES)?;
+                let opened = match key.len() {
+                    16 => cbc::Decryptor::<Aes128>::new_from_slices(key, iv)
+                        .ok()?
+                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                    24 => cbc::Decryptor::<Aes192>::new_from_slices(key, iv)
+                        .ok()?
+                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                    _ => cbc::Decryptor::<Aes256>::new_from_slices(key, iv)
+                        .ok()?
+                        .decrypt_padded_vec_mut::<Pkcs7>(sealed),
+                };
+                opened.ok()
+            }
+            Self::Sealed { cipher, nonce_bytes, is_bound, tag_is_first } => {
+                let (nonce, rest) = stored.split_at_checked(*nonce_bytes)?;
+                let behind = rest.len().checked_sub(TAG_BYTES)?;
+                let (tag, sealed) = if *tag_is_first {
+                    rest.split_at(TAG_BYTES)
+                } else {
+                    let (sealed, tag) = rest.split_at(behind);
+                    (tag, sealed)
+                };
+                let mut opened = sealed.to_vec();
+                let place = if *is_bound { place } else { b"" };
+                cipher.open(nonce, place, &mut opened, tag).then_some(opened)
+            }
+        }
+    }
+}

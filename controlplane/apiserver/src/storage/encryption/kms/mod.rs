@@ -1,0 +1,274 @@
+//! Keys that a KMS plugin keeps: each object has a key of its own, made from a seed that is stored beside it as the
+//! plugin has encrypted it.
+//!
+//! Owns: the seed that new objects get, the seeds of those that are there, and the talk with the plugin. A newcomer's
+//! trap: when the plugin has been silent for too long nothing more is written, as nobody knows whether its key
+//! is still wanted; what was read before can still be read.
+
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use kijabi_base::clock::{self, Instant};
+use kijabi_base::{rng, tasks};
+use parking_lot::Mutex;
+use prost::Message;
+use ring::hkdf;
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
+use uuid::Uuid;
+
+use self::messages::{
+    DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, Envelope, StatusRequest,
+    StatusResponse,
+};
+use super::cipher::{Cipher, Kind};
+
+const STATUS: &str = "/v2.KeyManagementService/Status";
+const ENCRYPT: &str = "/v2.KeyManagementService/Encrypt";
+const DECRYPT: &str = "/v2.KeyManagementService/Decrypt";
+
+const SEED_BYTES: usize = 32;
+/// `source_type` of a seed.
+const SEED: i32 = 1;
+/// The longest that a plugin's key id and an encrypted seed may be.
+const SOURCE_BYTES_MAX: usize = 1_024;
+/// Seeds that are remembered; there is one for each start of a server and each key of the plugin.
+const SEEDS_MAX: usize = 10_000;
+/// How often the plugin is asked for its key.
+const PERIOD: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_secs(10);
+/// How long a seed is written with after the plugin has last confirmed its key.
+const SEED_LIFE: Duration = Duration::from_secs(180);
+
+/// A plugin.
+pub(super) struct Plugin {
+    name: String,
+    channel: Channel,
+    timeout: Duration,
+    own: watch::Sender<Option<Own>>,
+    seeds: Mutex<HashMap<Source, Arc<Seed>>>,
+}
+
+/// What new objects are encrypted with.
+#[derive(Clone)]
+struct Own {
+    seed: Arc<Seed>,
+    /// Without an object.
+    envelope: Envelope,
+    until: Instant,
+}
+
+/// An encrypted seed with its type and the plugin's key.
+type Source = (i32, String, Bytes);
+
+/// What an object's key comes from.
+enum Seed {
+    Derived(Vec<u8>),
+    Key(Cipher),
+}
+
+impl std::fmt::Debug for Plugin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Plugin").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Envelope {
+    fn print(&self) -> Source {
+        (self.source_type, self.key_id.clone(), self.source.clone())
+    }
+}
+
+impl Seed {
+    fn new(source_type: i32, bytes: Vec<u8>) -> Result<Self, String> {
+        match (source_type, bytes.len()) {
+            (SEED, SEED_BYTES..) => Ok(Self::Derived(bytes)),
+            (0, 16 | 24 | 32) => Ok(Self::Key(Cipher::new(Kind::Gcm, &bytes))),
+            (_, length) => Err(format!("a seed of type {source_type} with {length} bytes")),
+        }
+    }
+
+    /// The key that belongs to `info`.
+    fn derive(seed: &[u8], info: &[u8]) -> Cipher {
+        let mut key = [0; SEED_BYTES];
+        let (seed, info) = (hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, seed), [info]);
+        let filled = seed.expand(&info, hkdf::HKDF_SHA256).and_then(|all| all.fill(&mut key));
+        filled.expect("that many bytes can be had of SHA-256");
+        Cipher::new(Kind::Gcm, &key)
+    }
+
+    fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Key(cipher) => cipher.seal(place, value),
+            Self::Derived(seed) => {
+                let mut info = vec![0; SEED_BYTES];
+                rng::fill(&mut info);
+                let sealed = Self::derive(seed, &info).seal(place, value);
+                [info, sealed].concat()
+            }
+        }
+    }
+
+    fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+        match self {
+            Self::Key(cipher) => cipher.open(place, stored),
+            Self::Derived(seed) => {
+                let (info, sealed) = stored.split_at_checked(SEED_BYTES)?;
+                Self::derive(seed, info).open(place, sealed)
+            }
+        }
+    }
+}
+
+impl Plugin {
+    /// A plugin that is asked for its key from now on, until this is dropped.
+    pub(super) fn start(
+        name: &str,
+        endpoint: &str,
+        timeout: Duration,
+    ) -> Result<Arc<Self>, String> {
+        let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|why| why.to_string())?;
+        let channel = endpoint
+            .origin(http::Uri::from_static("http://localhost"))
+            .connect_timeout(timeout)
+            .connect_lazy();
+        let plugin = Arc::new(Self {
+            name: name.to_owned(),
+            channel,
+            timeout,
+            own: watch::Sender::new(None),
+            seeds: Mutex::default(),
+        });
+        tasks::spawn("kms", Self::keep(Arc::downgrade(&plugin)));
+        Ok(plugin)
+    }
+
+    async fn keep(of: Weak<Self>) {
+        while let Some(plugin) = of.upgrade() {
+            let outcome = plugin.refresh().await;
+            let pause = if outcome.is_ok() { PERIOD } else { RETRY };
+            if let Err(why) = outcome {
+                tracing::error!(plugin = plugin.name, why, "the KMS plugin is not healthy");
+            }
+            drop(plugin);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Waits until objects can be encrypted.
+    pub(super) async fn ready(&self) {
+        // The sender is this plugin's own.
+        let _ = self.own.subscribe().wait_for(Option::is_some).await;
+    }
+
+    /// Asks for the plugin's key, and makes a new seed if it is another one.
+    async fn refresh(&self) -> Result<(), String> {
+        let until = clock::now() + SEED_LIFE;
+        let status: StatusResponse = self.call(STATUS, StatusRequest {}).await?;
+        if !matches!(status.version.as_str(), "v2" | "v2beta1") {
+            return Err(format!("expected KMSv2 API version v2, got {}", status.version));
+        }
+        if status.healthz != "ok" {
+            return Err(format!("got unexpected healthz status: {}", status.healthz));
+        }
+        let own = self.own.borrow().clone();
+        if let Some(own) = own.filter(|own| own.envelope.key_id == status.key_id) {
+            self.own.send_replace(Some(Own { until, ..own }));
+            return Ok(());
+        }
+        let mut plaintext = vec![0; SEED_BYTES];
+        rng::fill(&mut plaintext);
+        let seed = Arc::new(Seed::Derived(plaintext.clone()));
+        let request = EncryptRequest { plaintext, uid: Uuid::new_v4().to_string() };
+        let sealed: EncryptResponse = self.call(ENCRYPT, request).await?;
+        for (what, length) in
+            [("keyID", sealed.key_id.len()), ("encrypted DEK source", sealed.ciphertext.len())]
+        {
+            if !(1..=SOURCE_BYTES_MAX).contains(&length) {
+                return Err(format!("{what} is {length} bytes, which is not between 1 and 1024"));
+            }
+        }
+        let envelope = Envelope {
+            data: Bytes::new(),
+            key_id: sealed.key_id,
+            source: sealed.ciphertext,
+            annotations: sealed.annotations,
+            source_type: SEED,
+        };
+        self.remember(envelope.print(), seed.clone());
+        self.own.send_replace(Some(Own { seed, envelope, until }));
+        Ok(())
+    }
+
+    fn remember(&self, source: Source, seed: Arc<Seed>) {
+        let mut seeds = self.seeds.lock();
+        if seeds.len() >= SEEDS_MAX {
+            seeds.clear();
+        }
+        seeds.insert(source, seed);
+    }
+
+    /// Encrypts what is to be stored at `place`.
+    pub(super) fn seal(&self, place: &[u8], value: &[u8]) -> Result<Vec<u8>, String> {
+        let own = self.own.borrow().clone().filter(|own| clock::now() < own.until);
+        let own = own.ok_or_else(|| format!("the KMS plugin {} does not answer", self.name))?;
+        let data = own.seed.seal(place, value).into();
+        Ok(Envelope { data, ..own.envelope }.encode_to_vec())
+    }
+
+    /// What was stored at `place`, if the seed is known, and whether it would be encrypted otherwise now.
+    pub(super) fn open(&self, place: &[u8], stored: &Bytes) -> Option<(Vec<u8>, bool)> {
+        let envelope = Envelope::decode(stored.clone()).ok()?;
+        let seed = self.seeds.lock().get(&envelope.print()).cloned()?;
+        let value = seed.open(place, &envelope.data)?;
+        let own = self.own.borrow();
+        let is_present = |own: &Own| own.envelope.key_id == envelope.key_id;
+        let is_stale = envelope.source_type != SEED || !own.as_ref().is_none_or(is_present);
+        Some((value, is_stale))
+    }
+
+    /// Asks the plugin for the seed of what was stored, unless it is known.
+    pub(super) async fn learn(&self, stored: Bytes) -> Result<(), String> {
+        // What is no envelope cannot be read whatever the plugin says.
+        let Ok(envelope) = Envelope::decode(stored) else { return Ok(()) };
+        let source = envelope.print();
+        if self.seeds.lock().contains_key(&source) {
+            return Ok(());
+        }
+        let request = DecryptRequest {
+            ciphertext: envelope.source,
+            uid: Uuid::new_v4().to_string(),
+            key_id: envelope.key_id,
+            annotations: envelope.annotations,
+        };
+        let opened: DecryptResponse = self.call(DECRYPT, request).await?;
+        self.remember(source, Arc::new(Seed::new(envelope.source_type, opened.plaintext)?));
+        Ok(())
+    }
+
+    async fn call<Q, A>(&self, method: &'static str, request: Q) -> Result<A, String>
+    where
+        Q: Message + Default + 'static,
+        A: Message + Default + 'static,
+    {
+        let mut client = tonic::client::Grpc::new(self.channel.clone());
+        let answer = async {
+            client.ready().await.map_err(|error| error.to_string())?;
+            let path = PathAndQuery::from_static(method);
+            let codec = ProstCodec::<Q, A>::default();
+            let answer = client.unary(tonic::Request::new(request), path, codec).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+        };
+        let answer = tokio::time::timeout(self.timeout, answer).await;
+        let answer = answer.unwrap_or_else(|_| Err("it did not answer in time".into()));
+        answer.map_err(|why| format!("KMS plugin {}: {why}", self.name))
+    }
+}

@@ -1,0 +1,232 @@
+//! What nodes and pods use, as far as their nodes have said it lately.
+//!
+//! Owns: asking the nodes, all of them at one time, at most every 15 seconds, and only when somebody
+//! wants to know. Must not know: the form of answers. A node that does not answer keeps its last figures
+//! for a minute.
+
+mod hollow;
+mod reading;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use http_body_util::{BodyExt as _, Limited};
+use kijabi_base::clock::{self, Instant};
+use kijabi_meta::quantity::{Format, Quantity};
+use serde_json::{Value, json};
+
+use self::reading::{Figures, Reading};
+use crate::cache::Selection;
+use crate::limits::{NODES_ASKED_MAX, SUMMARY_BYTES_MAX};
+use crate::nodes::Nodes;
+use crate::registry::Registry;
+use crate::status::ApiError;
+
+/// How long what was said is believed.
+const FRESH: Duration = Duration::from_secs(15);
+/// How long a node has to answer.
+const PATIENCE: Duration = Duration::from_secs(4);
+/// How long the figures of a node that does not answer are shown.
+const STALE_MAX: Duration = Duration::from_secs(60);
+const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
+
+/// What nodes have said, by name, and when.
+type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
+
+/// The figures of the cluster.
+#[derive(Debug)]
+pub struct Usage {
+    registry: Arc<Registry>,
+    nodes: Nodes,
+    last: tokio::sync::Mutex<Option<(Instant, Arc<Readings>)>>,
+}
+
+impl Usage {
+    /// Figures of the nodes in a registry.
+    pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
+        Self { registry, nodes, last: tokio::sync::Mutex::default() }
+    }
+
+    /// What these nodes use, as NodeMetrics. Those without figures are left out.
+    pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let readings = self.readings().await?;
+        let now = timestamp();
+        let pods = self.pods_by_node()?;
+        let figures = |node: &Value| {
+            let name = node["metadata"]["name"].as_str().unwrap_or_default();
+            if hollow::is_hollow(node) {
+                let pods = pods.get(name).into_iter().flatten();
+                let parts =
+                    pods.flat_map(|pod| containers(pod).map(|it| hollow::container(pod, it)));
+                return Some(made_up(now, parts.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))));
+            }
+            readings.get(name)?.1.node
+        };
+        let items = self.objects("nodes", selection)?;
+        let items = items.iter().filter_map(|node| {
+            let figures = figures(node)?;
+            let mut item = item("NodeMetrics", node, &figures, now);
+            item["usage"] = usage(&figures);
+            Some(item)
+        });
+        Ok(items.collect())
+    }
+
+    /// What these pods use, as PodMetrics. Those that have not been measured whole are left out.
+    pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let readings = self.readings().await?;
+        let now = timestamp();
+        let nodes = self.objects("nodes", &Selection::default())?;
+        let hollow: std::collections::BTreeSet<&str> = nodes
+            .iter()
+            .filter(|node| hollow::is_hollow(node))
+            .filter_map(|node| node["metadata"]["name"].as_str())
+            .collect();
+        let items = self.objects("pods", selection)?;
+        let items = items.iter().filter(|pod| pod["status"]["phase"] == "Running");
+        let items = items.filter_map(|pod| {
+            let node = pod["spec"]["nodeName"].as_str()?;
+            let uid = pod["metadata"]["uid"].as_str()?;
+            let known = readings.get(node).and_then(|(_, reading)| reading.pods.get(uid));
+            let parts: Option<Vec<(&Value, Figures)>> = containers(pod)
+                .map(|it| {
+                    let figures = if hollow.contains(node) {
+                        made_up(now, hollow::container(pod, it))
+                    } else {
+                        *known?.get(it["name"].as_str()?)?
+                    };
+                    Some((&it["name"], figures))
+                })
+                .collect();
+            let parts = parts.filter(|parts| !parts.is_empty())?;
+            let (_, first) = parts.first()?;
+            let mut item = item("PodMetrics", pod, first, now);
+            let containers =
+                parts.iter().map(|(name, it)| json!({"name": name, "usage": usage(it)}));
+            item["containers"] = containers.collect();
+            Some(item)
+        });
+        Ok(items.collect())
+    }
+
+    fn objects(&self, plural: &str, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let kind = Registry::kind("", "v1", plural).ok_or_else(ApiError::unknown_resource)?;
+        let snapshot = self.registry.cache(kind)?.snapshot(selection)?;
+        Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
+    }
+
+    /// The running pods of simulated nodes.
+    fn pods_by_node(&self) -> Result<BTreeMap<String, Vec<Value>>, ApiError> {
+        let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+        let has_hollow =
+            self.objects("nodes", &Selection::default())?.iter().any(hollow::is_hollow);
+        let pods =
+            if has_hollow { self.objects("pods", &Selection::default())? } else { Vec::new() };
+        for pod in pods.into_iter().filter(|pod| pod["status"]["phase"] == "Running") {
+            let node = pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
+            all.entry(node).or_default().push(pod);
+        }
+        Ok(all)
+    }
+
+    /// What the nodes say, asked anew if it is too long ago. Who comes meanwhile waits for the same.
+    async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
+        let mut last = self.last.lock().await;
+        if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+            return Ok(readings.clone());
+        }
+        let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
+        let nodes = self.objects("nodes", &Selection::default())?;
+        let nodes = nodes.into_iter().filter(|node| !hollow::is_hollow(node));
+        let asked = futures::stream::iter(nodes).map(|node| {
+            let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+            let before = before.get(&name).cloned();
+            async move {
+                let known = before.as_ref().map(|(_, reading)| &**reading);
+                match self.ask(&name, &node, known).await {
+                    Ok(reading) => Some((name, (clock::now(), Arc::new(reading)))),
+                    Err(why) => {
+                        tracing::debug!(node = name, why, "a node does not say what it uses");
+                        Some((name, before.filter(|(at, _)| at.elapsed() < STALE_MAX)?))
+                    }
+                }
+            }
+        });
+        let asked = asked.buffer_unordered(NODES_ASKED_MAX).filter_map(std::future::ready);
+        let readings: Arc<Readings> = Arc::new(asked.collect().await);
+        *last = Some((clock::now(), readings.clone()));
+        Ok(readings)
+    }
+
+    async fn ask(
+        &self,
+        name: &str,
+        node: &Value,
+        before: Option<&Reading>,
+    ) -> Result<Reading, String> {
+        let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        let mut ready = conditions.filter(|it| it["type"] == "Ready");
+        if ready.any(|it| it["status"] == "Unknown") {
+            return Err("nobody hears of it".into());
+        }
+        let asking = async {
+            let agent = self.nodes.agent_of(node, name).map_err(|error| error.to_string())?;
+            let answer =
+                self.nodes.get(&agent, SUMMARY).await.map_err(|error| error.to_string())?;
+            if !answer.status().is_success() {
+                return Err(answer.status().to_string());
+            }
+            let body = Limited::new(answer.into_body(), SUMMARY_BYTES_MAX);
+            let body = body.collect().await.map_err(|error| error.to_string())?;
+            Reading::parse(&body.to_bytes(), before).map_err(|error| error.to_string())
+        };
+        tokio::time::timeout(PATIENCE, asking).await.map_err(|_| "it does not answer".to_owned())?
+    }
+}
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let spec = &pod["spec"];
+    let beside = spec["initContainers"].as_array().into_iter().flatten();
+    let beside = beside.filter(|it| it["restartPolicy"] == "Always");
+    spec["containers"].as_array().into_iter().flatten().chain(beside)
+}
+
+fn made_up(now: jiff::Timestamp, (nano_cores, memory_bytes): (u64, u64)) -> Figures {
+    Figures::of(now, FRESH, nano_cores, memory_bytes)
+}
+
+/// What all items have, with the labels of what was measured.
+fn item(kind: &str, object: &Value, figures: &Figures, now: jiff::Timestamp) -> Value {
+    let second = |at: jiff::Timestamp| {
+        jiff::Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
+    };
+    let mut metadata = json!({"creationTimestamp": second(now)});
+    for field in ["name", "namespace", "labels"] {
+        if let Some(value) = object["metadata"].get(field) {
+            metadata[field] = value.clone();
+        }
+    }
+    json!({
+        "kind": kind,
+        "apiVersion": "metrics.k8s.io/v1beta1",
+        "metadata": metadata,
+        "timestamp": second(figures.at),
+        "window": format!("{}s", figures.window.as_millis() as f64 / 1e3),
+    })
+}
+
+fn usage(figures: &Figures) -> Value {
+    let cpu = format!("{}n", figures.nano_cores);
+    // Whole kibibytes, or the figure would be shown to the byte.
+    let memory = i64::try_from(figures.memory_bytes / 1_024 * 1_024).unwrap_or(i64::MAX);
+    json!({
+        "cpu": Quantity::parse(&cpu).map_or(cpu, |it| it.to_string()),
+        "memory": Quantity::from_units(memory, Format::Binary).to_string(),
+    })
+}
+
+fn timestamp() -> jiff::Timestamp {
+    jiff::Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or_default()
+}

@@ -1,0 +1,163 @@
+//! Says which volumes of CSI drivers are to be attached to which nodes. The driver's own attacher does it.
+//!
+//! Owns: the VolumeAttachments that stand for pods. Must not know: what attaching means.
+
+mod plan;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
+use kijabi_base::clock::{self, Instant};
+use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::volumes::volume_of;
+use kijabi_client::{Cache, Key, WorkQueue};
+use kube::Client;
+use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
+use parking_lot::Mutex;
+
+use self::plan::Use;
+use crate::persistentvolume::claims_of;
+use crate::pods::{is_over, node_of};
+use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::{Context, worker};
+
+/// How soon it is looked again whether a volume is free.
+const LOOK_AGAIN: Duration = Duration::from_secs(5);
+
+// Differs from Kubernetes: nothing is taken off a node that is lost while its pods are still there. Nodes
+// do not say what they still have mounted, so a pod that is deleted by force may lose a volume too early.
+struct AttachDetach {
+    client: Client,
+    pods: Arc<Cache<Pod>>,
+    nodes: Arc<Cache<Node>>,
+    claims: Arc<Cache<PersistentVolumeClaim>>,
+    volumes: Arc<Cache<PersistentVolume>>,
+    drivers: Arc<Cache<CSIDriver>>,
+    attachments: Arc<Cache<VolumeAttachment>>,
+    events: Recorder,
+    /// Where volumes were attached a moment ago: the cache may not know it yet.
+    recent: Mutex<BTreeMap<String, (String, Instant)>>,
+}
+
+/// Starts the controller.
+pub(crate) fn start(context: &Context) {
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let (pods, attachments) = (caches.of::<Pod>(), caches.of::<VolumeAttachment>());
+    let to = queue.clone();
+    pods.subscribe(move |change| {
+        let pod = change.latest();
+        if !node_of(pod).is_empty() && !claims_of(pod).is_empty() {
+            to.add(Key::new("", node_of(pod)));
+        }
+    });
+    let to = queue.clone();
+    attachments.subscribe(move |change| to.add(Key::new("", &*change.latest().spec.node_name)));
+    let controller = AttachDetach {
+        client: context.client.clone(),
+        pods,
+        nodes: caches.of::<Node>(),
+        claims: caches.of::<PersistentVolumeClaim>(),
+        volumes: caches.of::<PersistentVolume>(),
+        drivers: caches.of::<CSIDriver>(),
+        attachments,
+        events: context.recorder("attachdetach-controller"),
+        recent: Mutex::default(),
+    };
+    // One: whether a volume is free elsewhere must not change between the look and the write.
+    worker::spawn(context, caches, Arc::new(controller), queue, 1);
+}
+
+impl Reconcile for AttachDetach {
+    type Key = Key;
+    const NAME: &'static str = "attachdetach";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let attached = self.attachments.indexed("node", &key.name);
+        let uses = self.uses(&key.name);
+        let node = self.nodes.get(key);
+        let is_gone = node.is_none();
+        let node = node.unwrap_or_else(|| {
+            let name = Some(key.name.clone());
+            let metadata = ObjectMeta { name, ..ObjectMeta::default() };
+            Arc::new(Node { metadata, ..Node::default() })
+        });
+        let elsewhere = |volume: &str| {
+            let all = self.attachments.indexed("volume", volume);
+            all.iter().any(|one| one.spec.node_name != key.name)
+                || self.recent.lock().get(volume).is_some_and(|(node, _)| *node != key.name)
+        };
+        self.recent.lock().retain(|_, (_, at)| at.elapsed() < LOOK_AGAIN);
+        let steps = plan::plan(&node, if is_gone { &[] } else { &uses[..] }, &attached, elsewhere);
+        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        for attachment in &steps.attach {
+            if let Some(volume) = &attachment.spec.source.persistent_volume_name {
+                let at = (key.name.clone(), clock::now());
+                self.recent.lock().insert(volume.clone(), at);
+            }
+            match api.create(&PostParams::default(), attachment).await {
+                Err(error) if code_of(&error) == 409 => {}
+                made => drop(made?),
+            }
+        }
+        for attachment in &steps.detach {
+            let name = attachment.metadata.name.as_deref().unwrap_or_default();
+            ignore_not_found(api.delete(name, &DeleteParams::default()).await)?;
+        }
+        for (pod, volume) in &steps.blocked {
+            let message = format!(
+                "Multi-Attach error for volume {volume:?} Volume is already exclusively attached to \
+                 one node and can't be attached to another"
+            );
+            let kind = EventType::Warning;
+            self.events.note(&**pod, kind, "FailedAttachVolume", "", message);
+        }
+        let is_open = !steps.blocked.is_empty() || self.has_open_claims(&key.name);
+        Ok(is_open.then_some(LOOK_AGAIN))
+    }
+}
+
+impl AttachDetach {
+    /// The volumes that the pods of a node need attached.
+    fn uses(&self, node: &str) -> Vec<Use> {
+        let mut uses = Vec::new();
+        for pod in self.pods.indexed("node", node) {
+            // One that is over has given its volumes back, unless the agent is still about it.
+            if is_over(&pod) && pod.metadata.deletion_timestamp.is_none() {
+                continue;
+            }
+            for claim in claims_of(&pod) {
+                let (namespace, name) = claim.split_once('/').unwrap_or_default();
+                let claim = self.claims.get(&Key::new(namespace, name));
+                let volume = claim.as_ref().and_then(|claim| volume_of(claim));
+                let volume = volume.and_then(|name| self.volumes.get(&Key::new("", name)));
+                let needs = |volume: &Arc<PersistentVolume>| {
+                    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+                    csi.is_some_and(|csi| self.is_attached_by(&csi.driver))
+                };
+                uses.extend(volume.filter(needs).map(|volume| Use { volume, pod: pod.clone() }));
+            }
+        }
+        uses
+    }
+
+    /// Whether pods of a node have claims whose volumes are not known yet.
+    fn has_open_claims(&self, node: &str) -> bool {
+        let pods = self.pods.indexed("node", node);
+        let mut claims = pods.iter().filter(|pod| !is_over(pod)).flat_map(|pod| claims_of(pod));
+        claims.any(|claim| {
+            let (namespace, name) = claim.split_once('/').unwrap_or_default();
+            let claim = self.claims.get(&Key::new(namespace, name));
+            let volume = claim.as_ref().and_then(|claim| volume_of(claim));
+            volume.and_then(|name| self.volumes.get(&Key::new("", name))).is_none()
+        })
+    }
+
+    fn is_attached_by(&self, driver: &str) -> bool {
+        let driver = self.drivers.get(&Key::new("", driver));
+        driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
+    }
+}

@@ -1,0 +1,130 @@
+//! Which volumes are to be attached to a node, and which no longer. Pure.
+//!
+//! Owns: what counts as use, and who goes first when several nodes want one volume. Must not know: the
+//! API, or how a driver attaches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::storage::v1::{
+    VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
+};
+use kube::api::ObjectMeta;
+use sha2::{Digest as _, Sha256};
+
+/// A volume that a pod on the node needs attached.
+#[derive(Clone, Debug)]
+pub(super) struct Use {
+    pub(super) volume: Arc<PersistentVolume>,
+    pub(super) pod: Arc<Pod>,
+}
+
+/// What to do about one node.
+#[derive(Debug, Default)]
+pub(super) struct Steps {
+    pub(super) attach: Vec<VolumeAttachment>,
+    pub(super) detach: Vec<Arc<VolumeAttachment>>,
+    /// Pods whose volume is still attached elsewhere, with the volume's name.
+    pub(super) blocked: Vec<(Arc<Pod>, String)>,
+}
+
+/// The name under which a driver's volume is attached to a node.
+pub(super) fn name_of(handle: &str, driver: &str, node: &str) -> String {
+    use std::fmt::Write as _;
+
+    let hash = Sha256::new().chain_update(handle).chain_update(driver).chain_update(node);
+    hash.finalize().iter().fold("csi-".to_owned(), |mut out, byte| {
+        let _ = write!(out, "{byte:02x}");
+        out
+    })
+}
+
+/// Whether a volume may be attached to one node only.
+fn is_exclusive(volume: &PersistentVolume) -> bool {
+    let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref());
+    modes.is_some_and(|modes| modes.iter().all(|mode| mode.starts_with("ReadWriteOnce")))
+}
+
+/// The steps for `node`. `attached`: what is attached to it; `elsewhere`: whether a volume is attached to
+/// another node.
+pub(super) fn plan(
+    node: &Node,
+    uses: &[Use],
+    attached: &[Arc<VolumeAttachment>],
+    elsewhere: impl Fn(&str) -> bool,
+) -> Steps {
+    let node_name = node.metadata.name.as_deref().unwrap_or_default();
+    let mut steps = Steps::default();
+    let mut wanted = BTreeMap::new();
+    for one in uses {
+        let Some(csi) = one.volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()) else {
+            continue;
+        };
+        wanted.insert(name_of(&csi.volume_handle, &csi.driver, node_name), (one, csi));
+    }
+    for (name, (one, csi)) in &wanted {
+        if attached.iter().any(|there| there.metadata.name.as_ref() == Some(name)) {
+            continue;
+        }
+        let volume = one.volume.metadata.name.clone().unwrap_or_default();
+        if is_exclusive(&one.volume) && elsewhere(&volume) {
+            steps.blocked.push((one.pod.clone(), volume));
+            continue;
+        }
+        steps.attach.push(VolumeAttachment {
+            metadata: ObjectMeta { name: Some(name.clone()), ..ObjectMeta::default() },
+            spec: VolumeAttachmentSpec {
+                attacher: csi.driver.clone(),
+                node_name: node_name.to_owned(),
+                source: VolumeAttachmentSource {
+                    persistent_volume_name: Some(volume),
+                    ..VolumeAttachmentSource::default()
+                },
+            },
+            status: None,
+        });
+    }
+    let is_left = |one: &&Arc<VolumeAttachment>| {
+        let name = one.metadata.name.as_deref().unwrap_or_default();
+        // Others make attachments, too, under names of their own.
+        let is_ours = name.strip_prefix("csi-").is_some_and(|hash| hash.len() == 64);
+        is_ours && one.metadata.deletion_timestamp.is_none() && !wanted.contains_key(name)
+    };
+    steps.detach = attached.iter().filter(is_left).cloned().collect();
+    steps
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
+        serde_json::from_value(value).unwrap()
+    }
+
+    fn use_of(volume: &str, mode: &str) -> Use {
+        Use {
+            volume: Arc::new(from(json!({"metadata": {"name": volume}, "spec": {
+                "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": volume}}}))),
+            pod: Arc::new(Pod::default()),
+        }
+    }
+
+    #[test]
+    fn a_volume_is_attached_while_it_is_used_and_to_one_node_unless_it_may_be_more() {
+        let node: Node = from(json!({"metadata": {"name": "a"}}));
+        let used = [use_of("v", "ReadWriteOnce"), use_of("w", "ReadWriteMany")];
+        let steps = plan(&node, &used, &[], |_| false);
+        assert_eq!((steps.attach.len(), steps.detach.len()), (2, 0));
+        let attached: Vec<_> = steps.attach.into_iter().map(Arc::new).collect();
+        let steps = plan(&node, &used, &attached, |_| false);
+        assert_eq!((steps.attach.len(), steps.detach.len()), (0, 0));
+        let steps = plan(&node, &used[..1], &attached, |_| false);
+        assert_eq!(steps.detach[0].spec.source.persistent_volume_name.as_deref(), Some("w"));
+        let steps = plan(&node, &used, &[], |_| true);
+        assert_eq!((steps.attach.len(), steps.blocked[0].1.as_str()), (1, "v"));
+    }
+}

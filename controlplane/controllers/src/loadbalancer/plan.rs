@@ -1,0 +1,233 @@
+//! Which address each load balancer has, and which node answers for it. Pure.
+//!
+//! Owns: MetalLB's rules for that. What a service has stays as long as it is allowed; what another
+//! controller has given it is left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kijabi_client::{ANNOUNCED_BY, Key};
+use kube::core::{Selector, SelectorExt as _};
+
+use super::pool::{IpAddressPool, L2Advertisement};
+
+/// Says on a service from which pool its address is.
+pub(crate) const FROM_POOL: &str = "metallb.io/ip-allocated-from-pool";
+const WANTED_IPS: &str = "metallb.io/loadBalancerIPs";
+const WANTED_POOL: &str = "metallb.io/address-pool";
+/// Keeps a node from being asked by load balancers.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Addresses of one pool that are looked at for a free one.
+const TRIES_MAX: usize = 1 << 16;
+
+/// What the plan follows from.
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    pub(crate) services: Vec<Arc<Service>>,
+    pub(crate) pools: Vec<Arc<IpAddressPool>>,
+    pub(crate) advertisements: Vec<Arc<L2Advertisement>>,
+    pub(crate) nodes: Vec<Arc<Node>>,
+    /// Of services whose traffic stays on the node where it comes in.
+    pub(crate) slices: BTreeMap<Key, Vec<Arc<EndpointSlice>>>,
+}
+
+/// What one service is to have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Share {
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) pool: Option<String>,
+    pub(crate) node: Option<String>,
+    /// Why it has no address.
+    pub(crate) problem: Option<String>,
+}
+
+/// What each service is to have that this controller takes care of, in the order of `view`.
+pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
+    let mut pools = view.pools.clone();
+    pools.sort_by_key(|pool| {
+        let priority = pool.spec.service_allocation.as_ref().map_or(0, |it| it.priority);
+        (priority == 0, priority, pool.metadata.name.clone())
+    });
+    let ours: Vec<&Arc<Service>> =
+        view.services.iter().filter(|service| is_ours(service)).collect();
+    // Whoever has an address is asked before those who want one.
+    let mut taken: BTreeSet<Ipv4Addr> = view.services.iter().flat_map(|it| shown(it)).collect();
+    let mut kept = BTreeMap::new();
+    for service in &ours {
+        let Some(address) = shown(service).first().copied() else { continue };
+        let allowed = pools.iter().find(|pool| may_have(service, pool, address));
+        let is_second = kept.values().any(|(other, _)| *other == address);
+        if let Some(pool) = allowed.filter(|_| !is_second) {
+            kept.insert(Key::of(&***service), (address, pool.clone()));
+        }
+    }
+    let mut all = Vec::new();
+    for service in ours {
+        let found = match kept.remove(&Key::of(&**service)) {
+            Some(kept) => Ok(kept),
+            None => choose(service, &pools, &taken),
+        };
+        let share = match found {
+            Ok((address, pool)) => {
+                taken.insert(address);
+                let node = announcer(view, service, &pool, address);
+                Share {
+                    address: Some(address),
+                    pool: pool.metadata.name.clone(),
+                    node,
+                    problem: None,
+                }
+            }
+            Err(problem) => Share { problem: Some(problem), ..Share::default() },
+        };
+        all.push((service.clone(), share));
+    }
+    all
+}
+
+pub(crate) fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    service.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+}
+
+/// The addresses that a service shows.
+pub(crate) fn shown(service: &Service) -> Vec<Ipv4Addr> {
+    let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
+    let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
+    ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
+}
+
+fn is_ours(service: &Service) -> bool {
+    let is_balancer = service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
+    });
+    let is_given = annotation(service, FROM_POOL).is_some() || shown(service).is_empty();
+    is_balancer && is_given && service.metadata.deletion_timestamp.is_none()
+}
+
+/// The address that the service asks for.
+fn wanted(service: &Service) -> Option<&str> {
+    let by_field = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
+    annotation(service, WANTED_IPS).or(by_field).filter(|text| !text.is_empty())
+}
+
+fn selects(selectors: &[LabelSelector], labels: Option<&BTreeMap<String, String>>) -> bool {
+    let none = BTreeMap::new();
+    selectors.iter().any(|selector| {
+        let selector = Selector::try_from(selector.clone());
+        selector.is_ok_and(|selector| selector.matches(labels.unwrap_or(&none)))
+    })
+}
+
+/// Whether the pool is for this service at all.
+fn serves(service: &Service, pool: &IpAddressPool) -> bool {
+    let Some(allocation) = &pool.spec.service_allocation else { return true };
+    let namespace = service.metadata.namespace.clone().unwrap_or_default();
+    let by_namespace =
+        allocation.namespaces.is_empty() || allocation.namespaces.contains(&namespace);
+    let labels = service.metadata.labels.as_ref();
+    let selectors = &allocation.service_selectors;
+    by_namespace && (selectors.is_empty() || selects(selectors, labels))
+}
+
+fn may_have(service: &Service, pool: &IpAddressPool, address: Ipv4Addr) -> bool {
+    let is_wanted = wanted(service).is_none_or(|wanted| wanted.parse() == Ok(address));
+    let by_pool = annotation(service, WANTED_POOL);
+    let is_pool = by_pool.is_none_or(|name| pool.metadata.name.as_deref() == Some(name));
+    is_wanted && is_pool && serves(service, pool) && pool.spec.allows(address)
+}
+
+// Differs from Kubernetes: there is a controller for load balancers without a cloud.
+/// A free address for a service that has none, or in MetalLB's words why there is none.
+fn choose(
+    service: &Service,
+    pools: &[Arc<IpAddressPool>],
+    taken: &BTreeSet<Ipv4Addr>,
+) -> Result<(Ipv4Addr, Arc<IpAddressPool>), String> {
+    if let Some(wanted) = wanted(service) {
+        let address: Ipv4Addr =
+            wanted.parse().map_err(|_| format!("invalid spec.loadBalancerIP {wanted:?}"))?;
+        let pool = pools.iter().find(|pool| may_have(service, pool, address));
+        let pool = pool.ok_or_else(|| format!("[{wanted:?}] is not allowed in config"))?;
+        if taken.contains(&address) {
+            return Err(format!("can't change sharing key for {wanted:?}, address also in use"));
+        }
+        return Ok((address, pool.clone()));
+    }
+    let by_name = annotation(service, WANTED_POOL);
+    if let Some(name) = by_name
+        && !pools.iter().any(|pool| pool.metadata.name.as_deref() == Some(name))
+    {
+        return Err(format!("unknown pool {name:?}"));
+    }
+    for pool in pools {
+        if by_name.is_none() && pool.spec.auto_assign == Some(false) {
+            continue;
+        }
+        let mut all = pool.spec.ranges().into_iter().flatten().take(TRIES_MAX).map(Ipv4Addr::from);
+        let free = all.find(|it| !taken.contains(it) && may_have(service, pool, *it));
+        if let Some(address) = free {
+            return Ok((address, pool.clone()));
+        }
+    }
+    Err("no available IPs".to_owned())
+}
+
+/// The node that answers for an address: the one that does, if it still may.
+fn announcer(
+    view: &View,
+    service: &Service,
+    pool: &IpAddressPool,
+    address: Ipv4Addr,
+) -> Option<String> {
+    let name = pool.metadata.name.clone().unwrap_or_default();
+    let of_pool = view.advertisements.iter().filter(|one| {
+        let (names, selectors) = (&one.spec.ip_address_pools, &one.spec.ip_address_pool_selectors);
+        names.is_empty() && selectors.is_empty()
+            || names.contains(&name)
+            || selects(selectors, pool.metadata.labels.as_ref())
+    });
+    let of_pool: Vec<_> = of_pool.collect();
+    let spec = service.spec.as_ref()?;
+    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let slices = view.slices.get(&Key::of(service));
+    let endpoints: Vec<_> =
+        slices.into_iter().flatten().flat_map(|slice| slice.endpoints.iter().flatten()).collect();
+    let has_endpoint = |node: &str| {
+        endpoints.iter().any(|endpoint| {
+            let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
+            is_ready && endpoint.node_name.as_deref() == Some(node)
+        })
+    };
+    let may = |node: &Node| {
+        let labels = node.metadata.labels.as_ref();
+        let is_excluded = labels.is_some_and(|labels| labels.contains_key(EXCLUDED));
+        let is_selected = of_pool.iter().any(|one| {
+            one.spec.node_selectors.is_empty() || selects(&one.spec.node_selectors, labels)
+        });
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        !is_excluded && is_selected && is_ready(node) && (!is_local || has_endpoint(name))
+    };
+    let names: Vec<&str> = view
+        .nodes
+        .iter()
+        .filter(|node| may(node))
+        .filter_map(|it| it.metadata.name.as_deref())
+        .collect();
+    let now = annotation(service, ANNOUNCED_BY).filter(|name| names.contains(name));
+    // Addresses are spread over the nodes.
+    let next = || names.get(u32::from(address) as usize % names.len().max(1)).copied();
+    now.or_else(next).map(str::to_owned)
+}
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    let conditions = node.status.as_ref().and_then(|it| it.conditions.as_ref());
+    conditions.into_iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

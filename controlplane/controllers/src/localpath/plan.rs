@@ -1,0 +1,115 @@
+//! The volume that a claim gets, or why it gets none. Pure.
+//!
+//! Owns: what a local volume looks like. Must not know: the API.
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kijabi_client::events::reference_to;
+use kijabi_client::volumes::{PROVISIONED_BY, annotation};
+use serde_json::json;
+
+use super::{FINALIZER, NODE_LABEL, PROVISIONER, ROOT_NOTE};
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// The volume for a claim: a folder of the node that the scheduler has chosen.
+pub(crate) fn volume(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: Option<&Node>,
+) -> Result<PersistentVolume, String> {
+    let Some(node) = node else {
+        return Err("configuration error, no node was specified".to_owned());
+    };
+    let spec = claim.spec.clone().unwrap_or_default();
+    let modes = spec.access_modes.clone().unwrap_or_default();
+    if modes.iter().any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod")) {
+        return Err("only ReadWriteOnce and ReadWriteOncePod are possible for volumes of one node"
+            .to_owned());
+    }
+    if spec.selector.is_some() {
+        return Err("claim.Spec.Selector is not supported".to_owned());
+    }
+    if spec.volume_mode.as_deref() == Some("Block") {
+        return Err("volumes of blocks are not supported".to_owned());
+    }
+    if spec.data_source.is_some() || spec.data_source_ref.is_some() {
+        return Err("volumes cannot be filled from a data source".to_owned());
+    }
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let label = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
+    let (Some(root), Some(hostname)) = (annotation(&node.metadata, ROOT_NOTE), label) else {
+        return Err(format!("node {name:?} has no room for local volumes"));
+    };
+    let size = spec.resources.and_then(|resources| resources.requests?.get("storage").cloned());
+    let volume = volume_name(claim);
+    let volume = json!({
+        "metadata": {
+            "name": volume,
+            "labels": {NODE_LABEL: name},
+            "annotations": {PROVISIONED_BY: PROVISIONER},
+            "finalizers": [FINALIZER],
+        },
+        "spec": {
+            "accessModes": modes,
+            "capacity": {"storage": size},
+            "claimRef": reference_to(claim),
+            "local": {"path": format!("{root}/{volume}")},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
+                {"key": HOSTNAME, "operator": "In", "values": [hostname]}]}]}},
+            "persistentVolumeReclaimPolicy": class.reclaim_policy,
+            "storageClassName": class.metadata.name,
+            "volumeMode": "Filesystem",
+        },
+    });
+    serde_json::from_value(volume).map_err(|error| error.to_string())
+}
+
+/// The name of the volume that is made for a claim.
+pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn a_claim_gets_a_folder_of_its_node_or_the_reason() {
+        let class: StorageClass = from(json!({"metadata": {"name": "local-path"},
+            "provisioner": PROVISIONER, "reclaimPolicy": "Delete"}));
+        let node = |note: &str| -> Node {
+            from(json!({"metadata": {"name": "a", "labels": {HOSTNAME: "host-a"},
+                "annotations": {note: "/data/volumes"}}}))
+        };
+        let ready = node(ROOT_NOTE);
+        let claim = |extra: Value| -> PersistentVolumeClaim {
+            let mut spec = json!({"accessModes": ["ReadWriteOnce"],
+                "resources": {"requests": {"storage": "1Gi"}}});
+            for (key, value) in extra.as_object().unwrap() {
+                spec[key] = value.clone();
+            }
+            from(json!({"metadata": {"namespace": "n", "name": "c", "uid": "u"}, "spec": spec}))
+        };
+        let made = volume(&claim(json!({})), &class, Some(&ready)).unwrap();
+        assert_eq!(made.metadata.name.as_deref(), Some("pvc-u"));
+        let spec = made.spec.unwrap();
+        assert_eq!(spec.local.unwrap().path, "/data/volumes/pvc-u");
+        assert_eq!(spec.claim_ref.unwrap().uid.as_deref(), Some("u"));
+        for (spec, node) in [
+            (json!({}), None),
+            (json!({}), Some(&node("other"))),
+            (json!({"accessModes": ["ReadWriteMany"]}), Some(&ready)),
+            (json!({"volumeMode": "Block"}), Some(&ready)),
+            (json!({"selector": {}}), Some(&ready)),
+        ] {
+            assert!(volume(&claim(spec.clone()), &class, node).is_err(), "{spec}");
+        }
+    }
+}

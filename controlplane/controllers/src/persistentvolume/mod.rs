@@ -1,0 +1,81 @@
+//! Binds claims to volumes, and decides what becomes of a volume whose claim is gone.
+//!
+//! Owns: which changes wake which claim or volume. Must not know: how volumes are made; a provisioner
+//! sees an annotation on the claim and makes one.
+
+mod plan;
+mod protection;
+mod reconcile;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kijabi_client::volumes::{claim_name, class_of_volume, phase_of, volume_of};
+use kijabi_client::{Cache, Key, WorkQueue};
+
+pub(crate) use self::plan::policy_of;
+use self::reconcile::Binder;
+use crate::{Context, limits, worker};
+
+/// Starts the binder, and those who keep claims and volumes that are in use.
+pub(crate) fn start(context: &Context) {
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let (claims, volumes) = (caches.of::<PersistentVolumeClaim>(), caches.of::<PersistentVolume>());
+    let classes = caches.of::<StorageClass>();
+    // A claim has a namespace and a volume has none, so one queue holds both.
+    let to = queue.clone();
+    claims.subscribe(move |change| {
+        let claim = change.latest();
+        to.add(Key::of(&**claim));
+        if let Some(volume) = volume_of(claim) {
+            to.add(Key::new("", volume));
+        }
+    });
+    let (to, all) = (queue.clone(), claims.clone());
+    volumes.subscribe(move |change| {
+        let volume = change.latest();
+        to.add(Key::of(&**volume));
+        let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+        if let Some(claim) = reference {
+            let of = |part: &Option<String>| part.clone().unwrap_or_default();
+            to.add(Key::new(of(&claim.namespace), of(&claim.name)));
+        } else if phase_of(volume) == "Available" {
+            wake_pending(&all, &to, class_of_volume(volume));
+        }
+    });
+    let (to, all) = (queue.clone(), claims.clone());
+    classes.subscribe(move |change| {
+        for class in [change.latest().metadata.name.as_deref().unwrap_or_default(), ""] {
+            wake_pending(&all, &to, class);
+        }
+    });
+    let binder = Binder {
+        client: context.client.clone(),
+        claims,
+        volumes,
+        classes,
+        pods: caches.of::<Pod>(),
+        events: context.recorder("persistentvolume-controller"),
+    };
+    worker::spawn(context, caches, Arc::new(binder), queue, limits::WORKERS);
+    protection::start(context);
+}
+
+/// Claims of a class that have no volume yet.
+fn wake_pending(claims: &Cache<PersistentVolumeClaim>, to: &WorkQueue<Key>, class: &str) {
+    for claim in claims.indexed("pending", class) {
+        to.add(Key::of(&*claim));
+    }
+}
+
+/// `namespace/name` of each claim that a pod uses.
+pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
+    let Key { namespace, name } = Key::of(pod);
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .filter_map(|volume| claim_name(&name, volume))
+        .map(|claim| Key::new(namespace.clone(), claim).to_string())
+        .collect()
+}

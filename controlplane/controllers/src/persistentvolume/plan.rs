@@ -1,0 +1,333 @@
+//! What a claim and a volume need next. Pure: same input, same step.
+//!
+//! Owns: who is bound to whom, and what becomes of a volume whose claim is gone. Must not know: the API.
+//! Both sides name each other, and there is no moment at which both are written: each step stands alone,
+//! and whoever comes next finds from the two objects where the last one stopped.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, PersistentVolumeStatus,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kijabi_client::events::EventType;
+use kijabi_client::volumes::{
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY, SELECTED_NODE, Search,
+    WAIT_FOR_FIRST_CONSUMER, annotation, best_match, class_of_claim, is_bound_to, is_of, mismatch,
+    names_class, phase_of, same_mode, volume_of,
+};
+
+/// Provisioners that were part of Kubernetes, and the CSI drivers that took their place.
+const MIGRATED: [(&str, &str); 7] = [
+    ("kubernetes.io/aws-ebs", "ebs.csi.aws.com"),
+    ("kubernetes.io/azure-disk", "disk.csi.azure.com"),
+    ("kubernetes.io/azure-file", "file.csi.azure.com"),
+    ("kubernetes.io/cinder", "cinder.csi.openstack.org"),
+    ("kubernetes.io/gce-pd", "pd.csi.storage.gke.io"),
+    ("kubernetes.io/portworx-volume", "pxd.portworx.com"),
+    ("kubernetes.io/vsphere-volume", "csi.vsphere.vmware.com"),
+];
+
+/// Something to tell about a claim or a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Tell {
+    pub(crate) kind: EventType,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Tell {
+    pub(crate) fn normal(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { kind: EventType::Normal, reason, message: message.into() }
+    }
+
+    fn warning(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { kind: EventType::Warning, reason, message: message.into() }
+    }
+}
+
+/// What one pass over a claim looks at.
+#[derive(Debug)]
+pub(crate) struct ClaimView<'a> {
+    pub(crate) claim: &'a PersistentVolumeClaim,
+    pub(crate) class: Option<&'a StorageClass>,
+    /// The class of claims that name none.
+    pub(crate) default_class: Option<&'a str>,
+    /// The volume that the claim names, if it is there.
+    pub(crate) named: Option<Arc<PersistentVolume>>,
+    /// Those that may suit it.
+    pub(crate) volumes: &'a [Arc<PersistentVolume>],
+    /// Pods that use the claim and are on no node yet.
+    pub(crate) waiting_pods: &'a [String],
+}
+
+/// What a claim needs.
+#[derive(Debug)]
+pub(crate) enum ClaimStep {
+    /// It gets this volume.
+    Bind(Arc<PersistentVolume>),
+    /// It waits.
+    Pending(Option<Tell>),
+    /// Its volume is gone.
+    Lost(Tell),
+    /// It gets this class.
+    SetClass(String),
+    /// Somebody has to make a volume for it.
+    Provision(String),
+}
+
+/// What a claim needs.
+pub(crate) fn plan_claim(view: &ClaimView<'_>) -> ClaimStep {
+    let is_complete = annotation(&view.claim.metadata, BIND_COMPLETED).is_some();
+    match (is_complete, volume_of(view.claim), &view.named) {
+        (true, None, _) => lost("Bound claim has lost reference to PersistentVolume"),
+        (true, Some(_), None) => lost("Bound claim has lost its PersistentVolume"),
+        (true, _, Some(volume)) if !is_claimed(volume) || is_of(volume, view.claim) => {
+            ClaimStep::Bind(volume.clone())
+        }
+        (true, ..) => ClaimStep::Lost(Tell::warning(
+            "ClaimMisbound",
+            "Two claims are bound to the same volume, this one is bound incorrectly",
+        )),
+        (false, Some(_), None) => ClaimStep::Pending(None),
+        (false, _, Some(volume)) => take_named(volume, view.claim),
+        (false, None, _) => find_volume(view),
+    }
+}
+
+fn lost(what: &str) -> ClaimStep {
+    let message = format!("{what}. Data on the volume is lost!");
+    ClaimStep::Lost(Tell::warning("ClaimLost", message))
+}
+
+fn is_claimed(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some())
+}
+
+/// A claim that names its volume before it is bound.
+fn take_named(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> ClaimStep {
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    if is_bound_to(volume, claim) {
+        return ClaimStep::Bind(volume.clone());
+    }
+    let tell = if is_claimed(volume) {
+        let message = format!("volume {name:?} already bound to a different claim.");
+        Tell::warning("FailedBinding", message)
+    } else if let Some(why) = mismatch(volume, claim) {
+        let message = format!("Cannot bind to requested volume {name:?}: {why}");
+        Tell::warning("VolumeMismatch", message)
+    } else {
+        return ClaimStep::Bind(volume.clone());
+    };
+    ClaimStep::Pending(Some(tell))
+}
+
+fn find_volume(view: &ClaimView<'_>) -> ClaimStep {
+    let claim = view.claim;
+    let waits = view
+        .class
+        .is_some_and(|class| class.volume_binding_mode.as_deref() == Some(WAIT_FOR_FIRST_CONSUMER));
+    let search = if waits { Search::Kept } else { Search::Anywhere };
+    if let Some(volume) = best_match(claim, view.volumes, search) {
+        return ClaimStep::Bind(volume);
+    }
+    if let Some(class) = view.default_class.filter(|_| !names_class(claim)) {
+        return ClaimStep::SetClass(class.to_owned());
+    }
+    let name = class_of_claim(claim);
+    if waits && annotation(&claim.metadata, SELECTED_NODE).is_none() {
+        return ClaimStep::Pending(Some(waits_for(view.waiting_pods)));
+    }
+    if name.is_empty() {
+        let message = "no persistent volumes available for this claim and no storage class is set";
+        return ClaimStep::Pending(Some(Tell::normal("FailedBinding", message)));
+    }
+    let Some(class) = view.class else {
+        let message = format!("storageclass.storage.k8s.io {name:?} not found");
+        return ClaimStep::Pending(Some(Tell::warning("ProvisioningFailed", message)));
+    };
+    if let Some((_, driver)) = MIGRATED.iter().find(|(old, _)| *old == class.provisioner) {
+        return ClaimStep::Provision((*driver).to_owned());
+    }
+    if class.provisioner.starts_with("kubernetes.io/") {
+        let message = format!("no volume plugin matched name: {}", class.provisioner);
+        return ClaimStep::Pending(Some(Tell::warning("ProvisioningFailed", message)));
+    }
+    ClaimStep::Provision(class.provisioner.clone())
+}
+
+fn waits_for(pods: &[String]) -> Tell {
+    let message = match pods {
+        [] => {
+            let message = "waiting for first consumer to be created before binding";
+            return Tell::normal("WaitForFirstConsumer", message);
+        }
+        [pod] => format!("waiting for pod {pod} to be scheduled"),
+        pods => format!("waiting for pods {} to be scheduled", pods.join(",")),
+    };
+    Tell::normal("WaitForPodScheduled", message)
+}
+
+/// What a volume needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum VolumeStep {
+    /// It is in this phase.
+    Phase(&'static str),
+    /// The claim it is kept for is to be bound to it.
+    WakeClaim,
+    /// The claim it is kept for cannot have it: what to tell about the volume, and about the claim.
+    Mismatch(Tell, Tell),
+    /// Its claim went elsewhere.
+    Unbind,
+    /// Its claim is gone.
+    Reclaim,
+}
+
+/// What a volume needs. `claim` is the one it names, if that is still there.
+pub(crate) fn plan_volume(
+    volume: &PersistentVolume,
+    claim: Option<&PersistentVolumeClaim>,
+) -> VolumeStep {
+    let spec = volume.spec.as_ref();
+    let reference = spec.and_then(|spec| spec.claim_ref.as_ref());
+    if reference.and_then(|one| one.uid.as_deref()).is_none_or(str::is_empty) {
+        return VolumeStep::Phase("Available");
+    }
+    let Some(claim) = claim.filter(|claim| is_of(volume, claim)) else {
+        return VolumeStep::Reclaim;
+    };
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    match volume_of(claim) {
+        Some(named) if named == name => VolumeStep::Phase("Bound"),
+        None if same_mode(volume, claim) => VolumeStep::WakeClaim,
+        None => {
+            let of = |volume: &str, claim: &str| {
+                let message = format!(
+                    "Cannot bind PersistentVolume {volume}to requested PersistentVolumeClaim \
+                     {claim}due to incompatible volumeMode."
+                );
+                Tell::warning("VolumeMismatch", message)
+            };
+            let claim = claim.metadata.name.as_deref().unwrap_or_default();
+            VolumeStep::Mismatch(of("", &format!("{claim:?} ")), of(&format!("{name:?} "), ""))
+        }
+        Some(_) => {
+            let is_made = annotation(&volume.metadata, PROVISIONED_BY).is_some();
+            if is_made && policy_of(volume) == "Delete" {
+                VolumeStep::Reclaim
+            } else {
+                VolumeStep::Unbind
+            }
+        }
+    }
+}
+
+/// What is to become of a volume whose claim is gone.
+pub(crate) fn policy_of(volume: &PersistentVolume) -> &str {
+    let spec = volume.spec.as_ref();
+    spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+}
+
+/// What happens to a volume whose claim is gone: nothing more, or it has failed, for this reason.
+/// Volumes that a provisioner made are its own affair.
+pub(crate) fn reclaim(volume: &PersistentVolume) -> Option<Tell> {
+    let tell = |reason, message: &str| Some(Tell::warning(reason, message));
+    match policy_of(volume) {
+        "Retain" => None,
+        "Recycle" => tell("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
+        "Delete" => match annotation(&volume.metadata, PROVISIONED_BY) {
+            Some(by) if !by.is_empty() && !by.starts_with("kubernetes.io/") => None,
+            _ if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) => None,
+            _ => tell("VolumeFailedDelete", "no deletable volume plugin matched"),
+        },
+        _ => tell(
+            "VolumeUnknownReclaimPolicy",
+            "Volume has unrecognized PersistentVolumeReclaimPolicy",
+        ),
+    }
+}
+
+// === the single writes of a binding ===
+
+/// The volume in another phase, unless it is in it already.
+pub(crate) fn in_phase(
+    volume: &PersistentVolume,
+    phase: &str,
+    message: &str,
+) -> Option<PersistentVolume> {
+    if phase_of(volume) == phase {
+        return None;
+    }
+    let status = PersistentVolumeStatus {
+        phase: Some(phase.to_owned()),
+        message: Some(message.to_owned()).filter(|message| !message.is_empty()),
+        last_phase_transition_time: None,
+        ..volume.status.clone().unwrap_or_default()
+    };
+    Some(PersistentVolume { status: Some(status), ..volume.clone() })
+}
+
+/// The volume as it names no claim, or keeps the name for which a user had made it.
+pub(crate) fn without_claim(volume: &PersistentVolume) -> PersistentVolume {
+    let mut free = volume.clone();
+    let notes = free.metadata.annotations.as_mut();
+    let was_chosen = notes.is_some_and(|notes| notes.remove(BOUND_BY_CONTROLLER).is_some());
+    let spec = free.spec.get_or_insert_default();
+    if was_chosen {
+        spec.claim_ref = None;
+    } else if let Some(reference) = &mut spec.claim_ref {
+        reference.uid = None;
+        reference.resource_version = None;
+    }
+    free
+}
+
+/// The claim as it names the volume, unless it does already.
+pub(crate) fn with_volume(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Option<PersistentVolumeClaim> {
+    let mut bound = claim.clone();
+    let notes = bound.metadata.annotations.get_or_insert_default();
+    if volume_of(claim) != volume.metadata.name.as_deref() {
+        notes.entry(BOUND_BY_CONTROLLER.to_owned()).or_insert_with(|| "yes".to_owned());
+        bound.spec.get_or_insert_default().volume_name.clone_from(&volume.metadata.name);
+    } else if notes.contains_key(BIND_COMPLETED) {
+        return None;
+    }
+    notes.insert(BIND_COMPLETED.to_owned(), "yes".to_owned());
+    Some(bound)
+}
+
+/// The claim with the status that its volume gives it, unless it has that already.
+pub(crate) fn with_status(
+    claim: &PersistentVolumeClaim,
+    phase: &str,
+    volume: Option<&PersistentVolume>,
+) -> Option<PersistentVolumeClaim> {
+    let before = claim.status.clone().unwrap_or_default();
+    let is_new = before.phase.as_deref() != Some(phase);
+    let mut status =
+        PersistentVolumeClaimStatus { phase: Some(phase.to_owned()), ..before.clone() };
+    let spec = volume.and_then(|volume| volume.spec.as_ref());
+    status.access_modes = spec.and_then(|spec| spec.access_modes.clone());
+    match spec {
+        None => {
+            status.capacity = None;
+            status.current_volume_attributes_class_name = None;
+        }
+        // Later the size is the affair of who makes the volume grow.
+        Some(spec) if is_new => {
+            status.capacity.clone_from(&spec.capacity);
+            status
+                .current_volume_attributes_class_name
+                .clone_from(&spec.volume_attributes_class_name);
+        }
+        Some(_) => {}
+    }
+    (status != before).then(|| PersistentVolumeClaim { status: Some(status), ..claim.clone() })
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

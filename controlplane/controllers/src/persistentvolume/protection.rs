@@ -1,0 +1,234 @@
+//! Keeps claims that pods use and volumes that are bound: they are deleted when nobody needs them.
+//!
+//! Owns: the finalizers that admission adds. Must not know: what becomes of the data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttributesClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_client::volumes::{claim_name, phase_of};
+use kijabi_client::{Cache, Key, WorkQueue};
+use kube::Client;
+use kube::api::{Api, ListParams, PostParams};
+
+use super::claims_of;
+use crate::pods::node_of;
+use crate::worker::{Error, Reconcile};
+use crate::{Context, limits, worker};
+
+const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
+const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
+const OF_ATTRIBUTES: &str = "kubernetes.io/vac-protection";
+/// How soon it is looked again whether a class of attributes is free.
+const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+/// What is missing of a finalizer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    /// To be added: the object is from before there was one.
+    Add,
+    /// To be taken off as soon as nobody uses the object.
+    Remove,
+}
+
+fn due(meta: &ObjectMeta, finalizer: &str) -> Option<Due> {
+    let has = meta.finalizers.iter().flatten().any(|one| one == finalizer);
+    match (meta.deletion_timestamp.is_some(), has) {
+        (false, false) => Some(Due::Add),
+        (true, true) => Some(Due::Remove),
+        _ => None,
+    }
+}
+
+fn change(meta: &mut ObjectMeta, finalizer: &str, due: Due) {
+    let all = meta.finalizers.get_or_insert_default();
+    match due {
+        Due::Add => all.push(finalizer.to_owned()),
+        Due::Remove => all.retain(|one| one != finalizer),
+    }
+}
+
+struct ClaimProtection {
+    client: Client,
+    claims: Arc<Cache<PersistentVolumeClaim>>,
+    pods: Arc<Cache<Pod>>,
+}
+
+struct VolumeProtection {
+    client: Client,
+    volumes: Arc<Cache<PersistentVolume>>,
+}
+
+struct AttributesProtection {
+    client: Client,
+    classes: Arc<Cache<VolumeAttributesClass>>,
+    claims: Arc<Cache<PersistentVolumeClaim>>,
+    volumes: Arc<Cache<PersistentVolume>>,
+}
+
+/// Starts the controllers.
+pub(super) fn start(context: &Context) {
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let (claims, pods) = (caches.of::<PersistentVolumeClaim>(), caches.of::<Pod>());
+    let to = queue.clone();
+    claims.subscribe(move |change| {
+        let claim = change.latest();
+        if due(&claim.metadata, OF_CLAIMS).is_some() {
+            to.add(Key::of(&**claim));
+        }
+    });
+    let to = queue.clone();
+    pods.subscribe(move |change| {
+        let pod = change.latest();
+        if change.new.is_some() && !crate::pods::is_over(pod) {
+            return;
+        }
+        for claim in claims_of(pod) {
+            let (namespace, name) = claim.split_once('/').unwrap_or_default();
+            to.add(Key::new(namespace, name));
+        }
+    });
+    let controller = ClaimProtection { client: context.client.clone(), claims, pods };
+    worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
+
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let volumes = caches.of::<PersistentVolume>();
+    let to = queue.clone();
+    volumes.subscribe(move |change| {
+        let volume = change.latest();
+        if due(&volume.metadata, OF_VOLUMES).is_some() {
+            to.add(Key::of(&**volume));
+        }
+    });
+    let controller = VolumeProtection { client: context.client.clone(), volumes };
+    worker::spawn(context, caches, Arc::new(controller), queue, 1);
+
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let classes = caches.of::<VolumeAttributesClass>();
+    classes.feed(&queue);
+    let controller = AttributesProtection {
+        client: context.client.clone(),
+        classes,
+        claims: caches.of::<PersistentVolumeClaim>(),
+        volumes: caches.of::<PersistentVolume>(),
+    };
+    worker::spawn(context, caches, Arc::new(controller), queue, 1);
+}
+
+/// Whether a pod that may run needs the claim. One that is on no node yet will not start with a claim
+/// that is being deleted.
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    !node_of(pod).is_empty()
+        && volumes.any(|volume| claim_name(name, volume) == claim.metadata.name)
+}
+
+impl Reconcile for ClaimProtection {
+    type Key = Key;
+    const NAME: &'static str = "persistentvolumeclaim-protection";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(None) };
+        let Some(due) = due(&claim.metadata, OF_CLAIMS) else { return Ok(None) };
+        if due == Due::Remove {
+            let known = self.pods.indexed("claim", &key.to_string());
+            if known.iter().any(|pod| uses(pod, &claim)) {
+                return Ok(None);
+            }
+            // The cache may not have heard of a pod yet; the API has.
+            let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+            if pods.list(&ListParams::default()).await?.iter().any(|pod| uses(pod, &claim)) {
+                return Ok(None);
+            }
+        }
+        let mut changed = (*claim).clone();
+        change(&mut changed.metadata, OF_CLAIMS, due);
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
+        api.replace(&key.name, &PostParams::default(), &changed).await?;
+        Ok(None)
+    }
+}
+
+impl Reconcile for VolumeProtection {
+    type Key = Key;
+    const NAME: &'static str = "persistentvolume-protection";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let Some(volume) = self.volumes.get(key) else { return Ok(None) };
+        let Some(due) = due(&volume.metadata, OF_VOLUMES) else { return Ok(None) };
+        if due == Due::Remove && phase_of(&volume) == "Bound" {
+            return Ok(None);
+        }
+        let mut changed = (*volume).clone();
+        change(&mut changed.metadata, OF_VOLUMES, due);
+        let api: Api<PersistentVolume> = Api::all(self.client.clone());
+        api.replace(&key.name, &PostParams::default(), &changed).await?;
+        Ok(None)
+    }
+}
+
+impl Reconcile for AttributesProtection {
+    type Key = Key;
+    const NAME: &'static str = "volumeattributesclass-protection";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let Some(class) = self.classes.get(key) else { return Ok(None) };
+        let Some(due) = due(&class.metadata, OF_ATTRIBUTES) else { return Ok(None) };
+        let claims = self.claims.all();
+        let is_used = claims.iter().any(|claim| has_attributes(claim, &key.name))
+            || self.volumes.all().iter().any(|volume| {
+                let spec = volume.spec.as_ref();
+                spec.and_then(|it| it.volume_attributes_class_name.as_ref()) == Some(&key.name)
+            });
+        if due == Due::Remove && is_used {
+            return Ok(Some(LOOK_AGAIN));
+        }
+        let mut changed = (*class).clone();
+        change(&mut changed.metadata, OF_ATTRIBUTES, due);
+        let api: Api<VolumeAttributesClass> = Api::all(self.client.clone());
+        api.replace(&key.name, &PostParams::default(), &changed).await?;
+        Ok(None)
+    }
+}
+
+/// Whether a claim has this class, or is to get it.
+fn has_attributes(claim: &PersistentVolumeClaim, class: &str) -> bool {
+    let (spec, status) = (claim.spec.as_ref(), claim.status.as_ref());
+    let target = status.and_then(|it| it.modify_volume_status.as_ref());
+    [
+        spec.and_then(|it| it.volume_attributes_class_name.as_deref()),
+        status.and_then(|it| it.current_volume_attributes_class_name.as_deref()),
+        target.and_then(|it| it.target_volume_attributes_class_name.as_deref()),
+    ]
+    .contains(&Some(class))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_claim_is_used_by_pods_that_are_placed() {
+        let claim: PersistentVolumeClaim =
+            serde_json::from_value(json!({"metadata": {"name": "p-data"}})).unwrap();
+        let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "p-data"}});
+        let own = json!({"name": "data", "ephemeral": {}});
+        let other = json!({"name": "data", "emptyDir": {}});
+        for (node, volume, expected) in
+            [("a", &named, true), ("", &named, false), ("a", &own, true), ("a", &other, false)]
+        {
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"},
+                "spec": {"containers": [], "nodeName": node, "volumes": [volume]}}))
+            .unwrap();
+            assert_eq!(uses(&pod, &claim), expected, "{node} {volume}");
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! How quickly replicas may follow what metrics ask for. PURE.
+//!
+//! Owns: what was recommended and done lately, and the limits that follow from it. Must not know: metrics.
+//! Without a behaviour the highest recommendation of five minutes holds, and replicas at most double.
+
+use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
+use k8s_openapi::jiff::Timestamp;
+use kijabi_client::time::millis_between;
+
+/// How long the highest recommendation holds unless a behaviour says otherwise, in seconds.
+const DOWNSCALE_STABILIZATION: i64 = 300;
+/// The longest time that a behaviour can look back, in seconds.
+const HISTORY: i64 = 3_600;
+
+/// Replicas at a time.
+type Noted = (Timestamp, i32);
+
+/// What an autoscaler has wanted and done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct History {
+    recommended: Vec<Noted>,
+    added: Vec<Noted>,
+    removed: Vec<Noted>,
+}
+
+/// The bounds of an autoscaler, and the replicas there are.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pub(super) least: i32,
+    pub(super) most: i32,
+    pub(super) present: i32,
+}
+
+/// A reason and a sentence for a condition.
+pub(super) type Why = (&'static str, &'static str);
+
+/// What is left of a recommendation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limited {
+    pub(super) replicas: i32,
+    /// For the condition `AbleToScale`.
+    pub(super) able: Why,
+    /// For the condition `ScalingLimited`, and whether it holds.
+    pub(super) bounded: (bool, Why),
+}
+
+const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
+const IN_RANGE: Why = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_FAST_UP: Why =
+    ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
+const TOO_FAST_DOWN: Why = (
+    "ScaleDownLimit",
+    "the desired replica count is decreasing faster than the maximum scale rate",
+);
+const TOO_MANY: Why =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW: Why =
+    ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const HELD_DOWN: Why = (
+    "ScaleUpStabilized",
+    "recent recommendations were lower than current one, applying the lowest recent recommendation",
+);
+const HELD_UP: Why = (
+    "ScaleDownStabilized",
+    "recent recommendations were higher than current one, applying the highest recent recommendation",
+);
+
+fn is_within(noted: &Noted, seconds: i64, now: Timestamp) -> bool {
+    millis_between(noted.0, now) < seconds * 1_000
+}
+
+impl History {
+    /// What was there before anything was recommended counts as the first recommendation.
+    pub(super) fn begin(&mut self, replicas: i32, now: Timestamp) {
+        if self.recommended.is_empty() {
+            self.recommended.push((now, replicas));
+        }
+        for noted in [&mut self.recommended, &mut self.added, &mut self.removed] {
+            noted.retain(|one| is_within(one, HISTORY, now));
+        }
+    }
+
+    /// Notes a change that was made.
+    pub(super) fn changed(&mut self, from: i32, to: i32, now: Timestamp) {
+        let noted = if to > from { &mut self.added } else { &mut self.removed };
+        noted.push((now, (to - from).abs()));
+    }
+
+    /// Brings a recommendation within what is allowed now, and remembers it.
+    pub(super) fn limit(
+        &mut self,
+        behavior: Option<&HorizontalPodAutoscalerBehavior>,
+        bounds: Bounds,
+        wanted: i32,
+        now: Timestamp,
+    ) -> Limited {
+        let up = behavior.and_then(|it| it.scale_up.as_ref());
+        let down = behavior.and_then(|it| it.scale_down.as_ref());
+        let stable = match behavior {
+            None => self.highest(DOWNSCALE_STABILIZATION, wanted, now),
+            Some(_) => self.stable(up, down, bounds.present, wanted, now),
+        };
+        self.recommended.push((now, wanted));
+        let able = match behavior {
+            _ if stable == wanted => READY,
+            Some(_) if wanted >= bounds.present => HELD_DOWN,
+            _ => HELD_UP,
+        };
+        let (replicas, why) = match behavior {
+            None => without_behavior(bounds, stable),
+            Some(_) => self.at_rate(up, down, bounds, stable, now),
+        };
+        Limited { replicas, able, bounded: (replicas != stable, why) }
+    }
+
+    fn highest(&self, seconds: i64, wanted: i32, now: Timestamp) -> i32 {
+        let recent = self.recommended.iter().filter(|one| is_within(one, seconds, now));
+        recent.map(|one| one.1).fold(wanted, i32::max)
+    }
+
+    /// Between the lowest recommendation of one time and the highest of another, as near to what there
+    /// is as can be.
+    fn stable(
+        &self,
+        up: Option<&HPAScalingRules>,
+        down: Option<&HPAScalingRules>,
+        present: i32,
+        wanted: i32,
+        now: Timestamp,
+    ) -> i32 {
+        let window = |rules: Option<&HPAScalingRules>, default: i64| {
+            rules.and_then(|it| it.stabilization_window_seconds).map_or(default, i64::from)
+        };
+        let recent = self.recommended.iter().filter(|one| is_within(one, window(up, 0), now));
+        let lowest = recent.map(|one| one.1).fold(wanted, i32::min);
+        let highest = self.highest(window(down, DOWNSCALE_STABILIZATION), wanted, now);
+        present.max(lowest).min(highest)
+    }
+
+    /// Within the policies of a behaviour.
+    fn at_rate(
+        &self,
+        up: Option<&HPAScalingRules>,
+        down: Option<&HPAScalingRules>,
+        bounds: Bounds,
+        wanted: i32,
+        now: Timestamp,
+    ) -> (i32, Why) {
+        if wanted > bounds.present {
+            let limit = self.rate_limit(up, true, bounds.present, now).max(bounds.present);
+            let (most, why) =
+                if bounds.most > limit { (limit, TOO_FAST_UP) } else { (bounds.most, TOO_MANY) };
+            if wanted > most {
+                return (most, why);
+            }
+        } else if wanted < bounds.present {
+            let limit = self.rate_limit(down, false, bounds.present, now).min(bounds.present);
+            let (least, why) =
+                if bounds.least < limit { (limit, TOO_FAST_DOWN) } else { (bounds.least, TOO_FEW) };
+            if wanted < least {
+                return (least, why);
+            }
+        }
+        (wanted, IN_RANGE)
+    }
+
+    /// The furthest that the policies let replicas go now.
+    fn rate_limit(
+        &self,
+        rules: Option<&HPAScalingRules>,
+        is_up: bool,
+        present: i32,
+        now: Timestamp,
+    ) -> i32 {
+        let Some(rules) = rules else { return present };
+        let select = rules.select_policy.as_deref().unwrap_or("Max");
+        if select == "Disabled" {
+            return present;
+        }
+        let proposals = rules.policies.iter().flatten().map(|policy| {
+            let sum = |noted: &[Noted]| {
+                let period = i64::from(policy.period_seconds);
+                let recent = noted.iter().filter(|one| is_within(one, period, now));
+                recent.map(|one| one.1).fold(0, i32::saturating_add)
+            };
+            let before = present - sum(&self.added) + sum(&self.removed);
+            let share = f64::from(policy.value) / 100.0;
+            match (policy.type_.as_str(), is_up) {
+                ("Percent", true) => (f64::from(before) * (1.0 + share)).ceil() as i32,
+                ("Percent", false) => (f64::from(before) * (1.0 - share)) as i32,
+                (_, true) => before.saturating_add(policy.value),
+                (_, false) => before.saturating_sub(policy.value),
+            }
+        });
+        // The greatest change is the highest number on the way up and the lowest on the way down.
+        let furthest = if (select == "Min") == is_up { proposals.min() } else { proposals.max() };
+        furthest.unwrap_or(present)
+    }
+}
+
+/// Replicas may double, or grow to four.
+fn without_behavior(bounds: Bounds, wanted: i32) -> (i32, Why) {
+    let limit = bounds.present.saturating_mul(2).max(4);
+    let (most, why) =
+        if bounds.most > limit { (limit, TOO_FAST_UP) } else { (bounds.most, TOO_MANY) };
+    if wanted < bounds.least {
+        (bounds.least, TOO_FEW)
+    } else if wanted > most {
+        (most, why)
+    } else {
+        (wanted, IN_RANGE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::at;
+
+    fn behavior(value: serde_json::Value) -> HorizontalPodAutoscalerBehavior {
+        serde_json::from_value(value).unwrap()
+    }
+
+    fn bounds(present: i32) -> Bounds {
+        Bounds { least: 1, most: 100, present }
+    }
+
+    #[test]
+    fn replicas_grow_at_once_and_shrink_after_five_minutes() {
+        let mut history = History::default();
+        history.begin(2, at(0));
+        let up = history.limit(None, bounds(2), 50, at(15));
+        assert_eq!((up.replicas, up.able, up.bounded), (4, READY, (true, TOO_FAST_UP)));
+        let held = history.limit(None, bounds(4), 3, at(30));
+        assert_eq!((held.replicas, held.able), (8, HELD_UP), "50 still holds");
+        let later = history.limit(None, bounds(4), 3, at(400));
+        assert_eq!((later.replicas, later.bounded), (3, (false, IN_RANGE)));
+    }
+
+    #[test]
+    fn policies_count_what_was_done_in_their_period() {
+        let rules = behavior(json!({
+            "scaleUp": {"stabilizationWindowSeconds": 0, "selectPolicy": "Max", "policies": [
+                {"type": "Pods", "value": 3, "periodSeconds": 60},
+                {"type": "Percent", "value": 10, "periodSeconds": 60}]},
+            "scaleDown": {"stabilizationWindowSeconds": 0, "selectPolicy": "Min", "policies": [
+                {"type": "Pods", "value": 1, "periodSeconds": 60},
+                {"type": "Percent", "value": 50, "periodSeconds": 60}]},
+        }));
+        let mut history = History::default();
+        history.begin(10, at(0));
+        let first = history.limit(Some(&rules), bounds(10), 20, at(100));
+        assert_eq!((first.replicas, first.bounded), (13, (true, TOO_FAST_UP)));
+        history.changed(10, 13, at(100));
+        assert_eq!(history.limit(Some(&rules), bounds(13), 20, at(115)).replicas, 13);
+        assert_eq!(history.limit(Some(&rules), bounds(13), 20, at(170)).replicas, 16);
+        let down = history.limit(Some(&rules), bounds(13), 2, at(300));
+        assert_eq!((down.replicas, down.bounded), (12, (true, TOO_FAST_DOWN)));
+    }
+
+    #[test]
+    fn a_direction_can_be_closed() {
+        let rules = behavior(json!({
+            "scaleUp": {"stabilizationWindowSeconds": 120, "policies": [
+                {"type": "Pods", "value": 100, "periodSeconds": 15}]},
+            "scaleDown": {"selectPolicy": "Disabled", "stabilizationWindowSeconds": 0},
+        }));
+        let mut history = History::default();
+        history.begin(5, at(0));
+        assert_eq!(history.limit(Some(&rules), bounds(5), 1, at(500)).replicas, 5);
+        let up = history.limit(Some(&rules), bounds(5), 9, at(510));
+        assert_eq!((up.replicas, up.able), (5, HELD_DOWN), "1 was recommended ten seconds ago");
+        assert_eq!(history.limit(Some(&rules), bounds(5), 9, at(700)).replicas, 9);
+    }
+}

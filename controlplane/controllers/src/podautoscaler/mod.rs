@@ -1,0 +1,44 @@
+//! HorizontalPodAutoscalers: as many replicas as metrics ask for.
+//!
+//! Owns: which changes wake which autoscaler. Must not know: the kinds that are scaled; each has a scale.
+
+mod behavior;
+mod measure;
+mod metric;
+mod plan;
+#[cfg(test)]
+mod plan_tests;
+mod reconcile;
+mod replicas;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::{Key, WorkQueue};
+use parking_lot::Mutex;
+
+use self::reconcile::Autoscalers;
+use crate::{Context, limits, worker};
+
+/// Starts the controller.
+pub(crate) fn start(context: &Context) {
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let caches = context.inputs();
+    let to = queue.clone();
+    caches.of::<HorizontalPodAutoscaler>().subscribe(move |change| {
+        // Its status changes with each look, which must not be the reason for another.
+        let both = change.old.as_ref().zip(change.new.as_ref());
+        if both.is_none_or(|(old, new)| old.spec != new.spec) {
+            to.add(Key::of(&**change.latest()));
+        }
+    });
+    let controller = Arc::new(Autoscalers {
+        client: context.client.clone(),
+        cache: caches.of::<HorizontalPodAutoscaler>(),
+        pods: caches.of::<Pod>(),
+        events: context.recorder("horizontal-pod-autoscaler"),
+        known: Mutex::default(),
+    });
+    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+}

@@ -1,0 +1,247 @@
+//! What an autoscaler does now: to how many replicas it goes, and what its status says. PURE.
+//!
+//! Owns: the greatest wish of all metrics, conditions, events and their words. Must not know: requests.
+//! A metric that fails never lets replicas become fewer.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition as Condition,
+    HorizontalPodAutoscalerStatus, MetricStatus,
+};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kijabi_client::time::whole_seconds;
+use kijabi_meta::quantity::Quantity;
+
+use super::behavior::{Bounds, History};
+use super::metric::{Asked, Failed, Measured, ask};
+use super::replicas::{Present, Tolerances};
+
+/// How far from its target a metric may be, as a share.
+const TOLERANCE: f64 = 0.1;
+
+/// What there is.
+pub(super) struct View<'a> {
+    pub(super) autoscaler: &'a HorizontalPodAutoscaler,
+    /// The replicas that the target is to have.
+    pub(super) wanted: i32,
+    /// Those that it has.
+    pub(super) present: i32,
+    /// Its pods.
+    pub(super) pods: &'a [Arc<Pod>],
+    /// What was measured for each metric, if anything had to be, or why its pods are not known.
+    pub(super) measured: Result<Vec<Result<Measured, String>>, Unselected>,
+    pub(super) now: Timestamp,
+}
+
+/// Why it is not known which pods an autoscaler is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Unselected {
+    pub(super) event: &'static str,
+    pub(super) reason: &'static str,
+    /// For the condition.
+    pub(super) message: String,
+    /// For events.
+    pub(super) why: String,
+}
+
+/// A warning: one word and a sentence.
+pub(super) type Warning = (&'static str, String);
+
+/// What is to be done.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Plan {
+    pub(super) status: HorizontalPodAutoscalerStatus,
+    /// Another number of replicas, and why.
+    pub(super) rescale: Option<(i32, String)>,
+    pub(super) warnings: Vec<Warning>,
+}
+
+fn bounds(autoscaler: &HorizontalPodAutoscaler, present: i32) -> Bounds {
+    let spec = &autoscaler.spec;
+    Bounds { least: spec.min_replicas.unwrap_or(1), most: spec.max_replicas, present }
+}
+
+/// Whether metrics have a say: they have none while the replicas are out of bounds, or zero.
+pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, wanted: i32) -> bool {
+    let bounds = bounds(autoscaler, wanted);
+    wanted != 0 && wanted <= bounds.most && wanted >= bounds.least
+}
+
+/// Sets a condition. Its time changes with its status only.
+pub(super) fn set_condition(
+    status: &mut HorizontalPodAutoscalerStatus,
+    type_: &str,
+    holds: bool,
+    (reason, message): (&str, String),
+    now: Timestamp,
+) {
+    let all = status.conditions.get_or_insert_default();
+    let known = all.iter().position(|it| it.type_ == type_);
+    let at = known.unwrap_or_else(|| {
+        all.push(Condition { type_: type_.to_owned(), ..Condition::default() });
+        all.len() - 1
+    });
+    let Some(condition) = all.get_mut(at) else { return };
+    let holds = if holds { "True" } else { "False" };
+    if condition.status != holds {
+        condition.last_transition_time = Some(whole_seconds(now));
+    }
+    holds.clone_into(&mut condition.status);
+    condition.reason = Some(reason.to_owned());
+    condition.message = Some(message);
+}
+
+/// The status when the target's scale cannot be read.
+pub(super) fn without_scale(
+    autoscaler: &HorizontalPodAutoscaler,
+    why: &str,
+    now: Timestamp,
+) -> HorizontalPodAutoscalerStatus {
+    let mut status = autoscaler.status.clone().unwrap_or_default();
+    let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+    set_condition(&mut status, "AbleToScale", false, ("FailedGetScale", message), now);
+    status
+}
+
+/// What to do now.
+pub(super) fn plan(view: &View<'_>, history: &mut History) -> Plan {
+    let (autoscaler, now) = (view.autoscaler, view.now);
+    let bounds = bounds(autoscaler, view.wanted);
+    let mut plan =
+        Plan { status: autoscaler.status.clone().unwrap_or_default(), ..Plan::default() };
+    let found = "the HPA controller was able to get the target's current scale";
+    let able = ("SucceededGetScale", found.to_owned());
+    set_condition(&mut plan.status, "AbleToScale", true, able, now);
+    history.begin(view.wanted, now);
+    plan.status.current_replicas = Some(view.wanted);
+    plan.status.current_metrics = None;
+    // Only those who set it at creation have it.
+    plan.status.observed_generation = None;
+    if view.wanted == 0 {
+        let message = "scaling is disabled since the replica count of the target is zero";
+        let disabled = ("ScalingDisabled", message.to_owned());
+        set_condition(&mut plan.status, "ScalingActive", false, disabled, now);
+        plan.status.desired_replicas = 0;
+        return plan;
+    }
+    if view.wanted > bounds.most {
+        let reason = "Current number of replicas above Spec.MaxReplicas";
+        plan.rescale = Some((bounds.most, reason.to_owned()));
+    } else if view.wanted < bounds.least {
+        let reason = "Current number of replicas below Spec.MinReplicas";
+        plan.rescale = Some((bounds.least, reason.to_owned()));
+    } else {
+        let Some((wish, metric)) = greatest_wish(view, &mut plan) else { return plan };
+        let behavior = autoscaler.spec.behavior.as_ref();
+        let limited = history.limit(behavior, bounds, wish, now);
+        let (reason, message) = limited.able;
+        set_condition(&mut plan.status, "AbleToScale", true, (reason, message.to_owned()), now);
+        let (holds, (reason, message)) = limited.bounded;
+        let why = (reason, message.to_owned());
+        set_condition(&mut plan.status, "ScalingLimited", holds, why, now);
+        let reason = match wish.cmp(&view.wanted) {
+            std::cmp::Ordering::Greater => format!("{metric} above target"),
+            std::cmp::Ordering::Less => "All metrics below target".to_owned(),
+            std::cmp::Ordering::Equal => String::new(),
+        };
+        plan.rescale = (limited.replicas != view.wanted).then_some((limited.replicas, reason));
+    }
+    plan.status.desired_replicas = plan.rescale.as_ref().map_or(view.wanted, |it| it.0);
+    plan
+}
+
+/// The most replicas that a metric asks for, and its name. None if that cannot be said.
+fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
+    let (now, status) = (view.now, &mut plan.status);
+    let measured = match &view.measured {
+        Ok(measured) => measured,
+        Err(problem) => {
+            let why = (problem.reason, problem.message.clone());
+            set_condition(status, "ScalingActive", false, why, now);
+            plan.warnings.push((problem.event, problem.why.clone()));
+            plan.warnings.push(("FailedComputeMetricsReplicas", problem.why.clone()));
+            return None;
+        }
+    };
+    let present = Present {
+        replicas: view.wanted,
+        pods: view.pods,
+        tolerances: tolerances(view.autoscaler),
+        now,
+    };
+    let namespace = view.autoscaler.metadata.namespace.as_deref().unwrap_or_default();
+    let metrics = view.autoscaler.spec.metrics.iter().flatten();
+    let asked: Vec<Result<Asked, Failed>> = metrics
+        .zip(measured)
+        .map(|(metric, measured)| ask(metric, namespace, measured, present, view.present))
+        .collect();
+    let statuses = asked.iter().map(|it| match it {
+        Ok((_, _, status)) => status.clone(),
+        // The place of a metric that says nothing is kept.
+        Err(_) => MetricStatus::default(),
+    });
+    status.current_metrics = Some(statuses.collect()).filter(|all: &Vec<_>| !all.is_empty());
+    let failures: Vec<&Failed> = asked.iter().filter_map(|it| it.as_ref().err()).collect();
+    plan.warnings.extend(failures.iter().map(|it| (it.reason, it.why.clone())));
+    let wishes = asked.iter().filter_map(|it| it.as_ref().ok());
+    let mut greatest: Option<(i32, &str)> = None;
+    for (replicas, name, _) in wishes {
+        if greatest.is_none_or(|(most, _)| most == 0 || *replicas > most) {
+            greatest = Some((*replicas, name));
+        }
+    }
+    match (greatest, failures.first()) {
+        (Some((replicas, name)), first) if first.is_none() || replicas >= view.wanted => {
+            let message =
+                format!("the HPA was able to successfully calculate a replica count from {name}");
+            set_condition(status, "ScalingActive", true, ("ValidMetricFound", message), now);
+            Some((replicas, name.to_owned()))
+        }
+        (_, Some(first)) => {
+            let message = format!("the HPA was unable to compute the replica count: {}", first.why);
+            set_condition(status, "ScalingActive", false, (first.reason, message), now);
+            let message = format!(
+                "invalid metrics ({} invalid out of {}), first error is: {}",
+                failures.len(),
+                asked.len(),
+                first.summary
+            );
+            plan.warnings.push(("FailedComputeMetricsReplicas", message));
+            None
+        }
+        (_, None) => None,
+    }
+}
+
+fn tolerances(autoscaler: &HorizontalPodAutoscaler) -> Tolerances {
+    let behavior = autoscaler.spec.behavior.as_ref();
+    let of = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
+        let given = rules.and_then(|it| it.tolerance.as_ref());
+        given.and_then(|it| Quantity::parse(&it.0).ok()).map_or(TOLERANCE, Quantity::as_float)
+    };
+    Tolerances {
+        down: of(behavior.and_then(|it| it.scale_down.as_ref())),
+        up: of(behavior.and_then(|it| it.scale_up.as_ref())),
+    }
+}
+
+/// Notes that the target has another number of replicas now.
+pub(super) fn rescaled(status: &mut HorizontalPodAutoscalerStatus, replicas: i32, now: Timestamp) {
+    let message = format!("the HPA controller was able to update the target scale to {replicas}");
+    set_condition(status, "AbleToScale", true, ("SucceededRescale", message), now);
+    status.last_scale_time = Some(whole_seconds(now));
+}
+
+/// Notes that the target could not be scaled.
+pub(super) fn not_rescaled(
+    status: &mut HorizontalPodAutoscalerStatus,
+    before: i32,
+    why: &str,
+    now: Timestamp,
+) {
+    let message = format!("the HPA controller was unable to update the target scale: {why}");
+    set_condition(status, "AbleToScale", false, ("FailedUpdateScale", message), now);
+    status.desired_replicas = before;
+}

@@ -1,0 +1,137 @@
+//! Autoscalers and figures in, replicas and conditions out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::behavior::History;
+use super::metric::Measured;
+use super::plan::{Plan, Unselected, View, plan};
+use super::replicas::PodValue;
+use crate::testing::at;
+
+fn autoscaler(metrics: Value) -> HorizontalPodAutoscaler {
+    serde_json::from_value(json!({
+        "metadata": {"name": "web", "namespace": "default"},
+        "spec": {"minReplicas": 1, "maxReplicas": 10, "metrics": metrics,
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}},
+        "status": {"desiredReplicas": 0, "currentMetrics": null},
+    }))
+    .unwrap()
+}
+
+fn cpu(percent: i32) -> Value {
+    json!({"type": "Resource", "resource": {"name": "cpu",
+        "target": {"type": "Utilization", "averageUtilization": percent}}})
+}
+
+fn queue() -> Value {
+    json!({"type": "External", "external": {"metric": {"name": "queue"},
+        "target": {"type": "AverageValue", "averageValue": "10"}}})
+}
+
+fn pods(count: usize) -> Vec<Arc<Pod>> {
+    let one = |index| {
+        let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": at(1)}]);
+        let value = json!({"metadata": {"name": format!("p{index}")},
+            "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "100m"}}}]},
+            "status": {"phase": "Running", "startTime": at(0), "conditions": ready}});
+        Arc::new(serde_json::from_value(value).unwrap())
+    };
+    (0..count).map(one).collect()
+}
+
+fn each(count: usize, milli: i64) -> Measured {
+    let value = PodValue { milli, at: at(990), window: Duration::from_secs(15) };
+    Measured::Pods((0..count).map(|index| (format!("p{index}"), value)).collect())
+}
+
+fn run(
+    autoscaler: &HorizontalPodAutoscaler,
+    replicas: i32,
+    measured: Result<Vec<Result<Measured, String>>, Unselected>,
+) -> Plan {
+    let pods = pods(replicas as usize);
+    let view = View {
+        autoscaler,
+        wanted: replicas,
+        present: replicas,
+        pods: &pods,
+        measured,
+        now: at(1_000),
+    };
+    plan(&view, &mut History::default())
+}
+
+/// Each condition with its status and reason.
+fn conditions(plan: &Plan) -> Vec<String> {
+    let all = plan.status.conditions.iter().flatten();
+    all.map(|it| format!("{}={} {}", it.type_, it.status, it.reason.as_deref().unwrap())).collect()
+}
+
+#[test]
+fn busy_pods_get_company() {
+    let plan = run(&autoscaler(json!([cpu(50)])), 2, Ok(vec![Ok(each(2, 100))]));
+    let reason = "cpu resource utilization (percentage of request) above target";
+    assert_eq!(plan.rescale, Some((4, reason.to_owned())));
+    assert_eq!(
+        conditions(&plan),
+        [
+            "AbleToScale=True ReadyForNewScale",
+            "ScalingActive=True ValidMetricFound",
+            "ScalingLimited=False DesiredWithinRange"
+        ]
+    );
+    let current =
+        &plan.status.current_metrics.unwrap()[0].resource.as_ref().unwrap().current.clone();
+    assert_eq!(current.average_utilization, Some(100));
+    assert_eq!(current.average_value.as_ref().unwrap().0, "100m");
+}
+
+#[test]
+fn a_metric_that_fails_keeps_replicas_from_going() {
+    let both = autoscaler(json!([cpu(50), queue()]));
+    let lost = || Err("no metrics returned from external metrics API".to_owned());
+    let fewer = run(&both, 4, Ok(vec![Ok(each(4, 5)), lost()]));
+    assert_eq!(fewer.rescale, None);
+    assert_eq!(fewer.status.current_replicas, Some(4));
+    assert_eq!(conditions(&fewer)[1], "ScalingActive=False FailedGetExternalMetric");
+    let (reason, text) = fewer.warnings.last().unwrap();
+    assert_eq!(*reason, "FailedComputeMetricsReplicas");
+    assert_eq!(
+        text,
+        "invalid metrics (1 invalid out of 2), first error is: failed to get queue external metric value: failed to get queue external metric: unable to get external metric default/queue/nil: no metrics returned from external metrics API"
+    );
+    let more = run(&both, 2, Ok(vec![Ok(each(2, 100)), lost()]));
+    assert_eq!(more.rescale.unwrap().0, 4);
+    assert_eq!(more.warnings.len(), 1);
+}
+
+#[test]
+fn bounds_come_before_metrics() {
+    let one = autoscaler(json!([cpu(50)]));
+    for (replicas, want, active) in [
+        (12, Some((10, "Current number of replicas above Spec.MaxReplicas".to_owned())), 1),
+        (0, None, 2),
+    ] {
+        let plan = run(&one, replicas, Ok(Vec::new()));
+        assert_eq!(plan.rescale, want);
+        assert_eq!(conditions(&plan).len(), active, "{:?}", conditions(&plan));
+    }
+}
+
+#[test]
+fn pods_must_be_known() {
+    let problem = Unselected {
+        event: "SelectorRequired",
+        reason: "InvalidSelector",
+        message: "the HPA target's scale is missing a selector".to_owned(),
+        why: "selector is required".to_owned(),
+    };
+    let plan = run(&autoscaler(json!([cpu(50)])), 1, Err(problem));
+    assert_eq!(conditions(&plan)[1], "ScalingActive=False InvalidSelector");
+    assert_eq!(plan.warnings.len(), 2);
+}

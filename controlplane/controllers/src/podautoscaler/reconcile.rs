@@ -1,0 +1,244 @@
+//! Carries out the plan for one autoscaler.
+//!
+//! Owns: reading and writing scales, the requests, events, what was done lately. Must not know: how many
+//! replicas there should be.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::autoscaling::v1::Scale;
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
+use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::time::now;
+use kijabi_client::{Cache, Key, message_of};
+use kijabi_meta::selector::LabelSelector;
+use kube::Client;
+use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
+use kube::core::GroupVersionKind;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::behavior::History;
+use super::measure::Source;
+use super::plan::{
+    Plan, Unselected, View, needs_metrics, not_rescaled, plan, rescaled, without_scale,
+};
+use crate::worker::{Error, Reconcile, ignore_not_found};
+
+/// How often an autoscaler looks at its metrics.
+const PERIOD: Duration = Duration::from_secs(15);
+
+/// The autoscaling controller.
+pub(crate) struct Autoscalers {
+    pub(crate) client: Client,
+    pub(crate) cache: Arc<Cache<HorizontalPodAutoscaler>>,
+    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) events: Recorder,
+    pub(crate) known: Mutex<BTreeMap<Key, Known>>,
+}
+
+/// What is remembered of an autoscaler.
+#[derive(Clone, Default)]
+pub(crate) struct Known {
+    history: History,
+    /// Which pods it is about.
+    selector: Option<LabelSelector>,
+    /// Where its target's kind is served.
+    resource: Option<(GroupVersionKind, ApiResource)>,
+}
+
+impl Reconcile for Autoscalers {
+    type Key = Key;
+    const NAME: &'static str = "horizontalpodautoscaling";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let Some(autoscaler) = self.cache.get(key) else {
+            self.known.lock().remove(key);
+            return Ok(None);
+        };
+        let mut known = self.known.lock().get(key).cloned().unwrap_or_default();
+        let found = self.scale(key, &autoscaler, &mut known).await;
+        let (api, scale) = match found {
+            Ok(found) => found,
+            Err(why) => {
+                self.warn(&autoscaler, "FailedGetScale", why.clone());
+                let status = without_scale(&autoscaler, &why, now());
+                self.write_status(&autoscaler, status).await?;
+                return Ok(Some(PERIOD));
+            }
+        };
+        let wanted = scale.spec.as_ref().and_then(|it| it.replicas).unwrap_or_default();
+        let status = scale.status.as_ref();
+        let selector = status.and_then(|it| it.selector.clone()).unwrap_or_default();
+        let selected = self.select(key, &selector, &mut known);
+        let metrics = autoscaler.spec.metrics.as_deref();
+        let measured = match &selected {
+            Ok(_) if needs_metrics(&autoscaler, wanted) => {
+                let source =
+                    Source { client: &self.client, namespace: &key.namespace, selector: &selector };
+                Ok(source.measure(metrics.unwrap_or_default()).await)
+            }
+            Ok(_) => Ok(Vec::new()),
+            Err(why) => Err(why.clone()),
+        };
+        let view = View {
+            autoscaler: &autoscaler,
+            wanted,
+            present: status.map_or(0, |it| it.replicas),
+            pods: &selected.unwrap_or_default(),
+            measured,
+            now: now(),
+        };
+        let steps = plan(&view, &mut known.history);
+        let status = self.carry_out(&autoscaler, &api, wanted, steps, &mut known).await;
+        self.known.lock().insert(key.clone(), known);
+        self.write_status(&autoscaler, status).await?;
+        Ok(Some(PERIOD))
+    }
+}
+
+// === impl Autoscalers ===
+
+impl Autoscalers {
+    fn warn(&self, autoscaler: &HorizontalPodAutoscaler, reason: &'static str, message: String) {
+        self.events.note(autoscaler, EventType::Warning, reason, "", message);
+    }
+
+    /// The scale of the target, of any kind that has one.
+    async fn scale(
+        &self,
+        key: &Key,
+        autoscaler: &HorizontalPodAutoscaler,
+        known: &mut Known,
+    ) -> Result<(Api<DynamicObject>, Scale), String> {
+        let target = &autoscaler.spec.scale_target_ref;
+        let version = target.api_version.as_deref().unwrap_or("v1");
+        if version.matches('/').count() > 1 {
+            return Err(format!("unexpected GroupVersion string: {version}"));
+        }
+        let (group, version) = version.split_once('/').unwrap_or(("", version));
+        let kind = GroupVersionKind::gvk(group, version, &target.kind);
+        let resource = match known.resource.take().filter(|(of, _)| *of == kind) {
+            Some((_, resource)) => resource,
+            None => self.resource(&kind).await?,
+        };
+        let api = Api::namespaced_with(self.client.clone(), &key.namespace, &resource);
+        let scale = api.get_scale(&target.name).await.map_err(|error| message_of(&error))?;
+        known.resource = Some((kind, resource));
+        Ok((api, scale))
+    }
+
+    /// Where a kind is served: in the version that is named, or in another one of its group.
+    async fn resource(&self, kind: &GroupVersionKind) -> Result<ApiResource, String> {
+        if let Ok((resource, _)) = kube::discovery::pinned_kind(&self.client, kind).await {
+            return Ok(resource);
+        }
+        let missing = || format!("no matches for kind {:?} in group {:?}", kind.kind, kind.group);
+        let group = kube::discovery::group(&self.client, &kind.group).await;
+        let group = group.map_err(|_| missing())?;
+        group.recommended_kind(&kind.kind).map(|(resource, _)| resource).ok_or_else(missing)
+    }
+
+    /// The pods of a target, if no other autoscaler has them, too.
+    fn select(
+        &self,
+        key: &Key,
+        text: &str,
+        known: &mut Known,
+    ) -> Result<Vec<Arc<Pod>>, Unselected> {
+        if text.is_empty() {
+            return Err(Unselected {
+                event: "SelectorRequired",
+                reason: "InvalidSelector",
+                message: "the HPA target's scale is missing a selector".to_owned(),
+                why: "selector is required".to_owned(),
+            });
+        }
+        let refused =
+            |event, why: String| Unselected { event, reason: event, message: why.clone(), why };
+        let selector = LabelSelector::parse(text).map_err(|error| {
+            let what = "couldn't convert selector into a corresponding internal selector object";
+            refused("InvalidSelector", format!("{what}: {error}"))
+        })?;
+        let matches = |selector: &LabelSelector, pod: &Pod| {
+            let labels = pod.metadata.labels.as_ref();
+            selector.matches(|name| labels.and_then(|them| them.get(name)).map(String::as_str))
+        };
+        let mut pods = self.pods.in_namespace(&key.namespace);
+        pods.retain(|pod| matches(&selector, pod));
+        known.selector = Some(selector);
+        let others = self.known.lock();
+        let others = others.iter().filter(|(other, one)| {
+            let selector = one.selector.as_ref();
+            other.namespace == key.namespace
+                && *other != key
+                && selector.is_some_and(|selector| pods.iter().any(|pod| matches(selector, pod)))
+        });
+        let mut all: Vec<String> = others.map(|(other, _)| other.to_string()).collect();
+        if all.is_empty() {
+            return Ok(pods);
+        }
+        all.push(key.to_string());
+        all.sort();
+        let all = all.join(" ");
+        let why = format!("pods by selector {text} are controlled by multiple HPAs: [{all}]");
+        Err(refused("AmbiguousSelector", why))
+    }
+
+    /// Scales the target and tells of it. The answer is the status.
+    async fn carry_out(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        api: &Api<DynamicObject>,
+        wanted: i32,
+        steps: Plan,
+        known: &mut Known,
+    ) -> HorizontalPodAutoscalerStatus {
+        for (reason, message) in steps.warnings {
+            self.warn(autoscaler, reason, message);
+        }
+        let mut status = steps.status;
+        let Some((replicas, why)) = steps.rescale else { return status };
+        let target = &autoscaler.spec.scale_target_ref.name;
+        let change = Patch::Merge(json!({"spec": {"replicas": replicas}}));
+        let params = PatchParams::default();
+        match api.patch_scale(target, &params, &change).await {
+            Ok(_) => {
+                let message = format!("New size: {replicas}; reason: {why}");
+                let (kind, reason) = (EventType::Normal, "SuccessfulRescale");
+                self.events.note(autoscaler, kind, reason, "", message);
+                known.history.changed(wanted, replicas, now());
+                rescaled(&mut status, replicas, now());
+            }
+            Err(error) => {
+                let error = message_of(&error);
+                let message = format!("New size: {replicas}; reason: {why}; error: {error}");
+                self.warn(autoscaler, "FailedRescale", message);
+                let before = autoscaler.status.as_ref().map_or(0, |it| it.desired_replicas);
+                not_rescaled(&mut status, before, &error, now());
+            }
+        }
+        status
+    }
+
+    async fn write_status(
+        &self,
+        autoscaler: &HorizontalPodAutoscaler,
+        status: HorizontalPodAutoscalerStatus,
+    ) -> Result<(), Error> {
+        if autoscaler.status.as_ref() == Some(&status) {
+            return Ok(());
+        }
+        let Key { namespace, name } = Key::of(autoscaler);
+        let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), &namespace);
+        let changed = HorizontalPodAutoscaler { status: Some(status), ..autoscaler.clone() };
+        let written = api.replace_status(&name, &PostParams::default(), &changed).await;
+        if let Err(error) = ignore_not_found(written) {
+            self.warn(autoscaler, "FailedUpdateStatus", message_of(&error));
+            return Err(error.into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,267 @@
+//! The ingress controller: HTTP and HTTPS from outside of the cluster reach its services.
+//!
+//! Owns: two ports of each machine that carries the control plane, and the IngressClass `kijabi`. It is
+//! a client of the Kubernetes API like any other, so another controller can take its place. The ports
+//! are open only while there is an Ingress of its class.
+//!
+//! ```text
+//! routes.rs         PURE: all Ingresses → whose request it is
+//! certificates.rs   the certificate for each host
+//! backends.rs       a service's port → its pods
+//! forward.rs        one request to a pod and back
+//! serve.rs          connections of clients
+//! status.rs         where an Ingress can be reached
+//! ```
+
+mod backends;
+mod certificates;
+mod forward;
+mod limits;
+mod routes;
+mod serve;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kijabi_base::clock;
+use kijabi_base::tasks::{self, Shutdown};
+use kijabi_client::cache::spawn_watch;
+use kijabi_client::{Cache, Key, message_of};
+use kube::api::{Api, ListParams, PostParams};
+use kube::runtime::watcher;
+use serde_json::json;
+use tokio::sync::Notify;
+
+use self::backends::Backends;
+use self::certificates::Certificates;
+use self::forward::Forwarder;
+use self::routes::Routes;
+use self::serve::Server;
+
+/// The class that is made if it is not there.
+const CLASS: &str = "kijabi";
+/// What classes say whose Ingresses are served here.
+const CONTROLLER: &str = "kijabi/ingress";
+/// How Ingresses named their class before they had a field for it.
+const OLD_CLASS: &str = "kubernetes.io/ingress.class";
+/// Between two looks at what has changed.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How soon a port is tried again that somebody else has.
+const PORT_AGAIN: Duration = Duration::from_secs(10);
+
+/// What the controller needs to run.
+#[derive(Clone)]
+pub struct Options {
+    /// The client to reach the API with.
+    pub client: kube::Client,
+    /// This machine's address, which Ingresses show.
+    pub address: IpAddr,
+    /// Ports for HTTP and HTTPS; 0 leaves one out.
+    pub ports: (u16, u16),
+}
+
+impl std::fmt::Debug for Options {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Options")
+            .field("address", &self.address)
+            .field("ports", &self.ports)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Why the controller could not run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The certificate for clients that ask for an unknown host could not be made.
+    #[error("cannot make a certificate: {0}")]
+    Certificate(String),
+}
+
+/// What the controller watches.
+struct Watched {
+    classes: Arc<Cache<IngressClass>>,
+    ingresses: Arc<Cache<Ingress>>,
+    secrets: Arc<Cache<Secret>>,
+    backends: Backends,
+    wake: Arc<Notify>,
+}
+
+/// Serves Ingresses until `shutdown`.
+pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    if options.ports == (0, 0) {
+        shutdown.wait().await;
+        return Ok(());
+    }
+    let watched = Watched::new();
+    let certificates = Certificates::new()?;
+    let forwarder = Arc::new(Forwarder::new(watched.backends.clone(), shutdown.clone()));
+    let working = async {
+        ensure_class(&options.client).await;
+        watched.follow_ingresses(&options.client, &shutdown).await;
+        let (mut is_following, mut open) = (false, None::<Shutdown>);
+        loop {
+            let ours = watched.ours();
+            if !is_following && !ours.is_empty() {
+                watched.follow_others(&options.client, &shutdown).await;
+                is_following = true;
+            }
+            let all = || ours.iter().map(AsRef::as_ref);
+            forwarder.follow(Routes::new(all()));
+            certificates.follow(all(), &watched.secrets);
+            if ours.is_empty() {
+                open.take().inspect(Shutdown::trigger);
+            } else if open.is_none() {
+                let stop = shutdown.child();
+                let server = Server::new(forwarder.clone(), certificates.clone(), stop.clone());
+                open = listen(&server, options.ports).await.then_some(stop);
+            }
+            if open.is_some() {
+                let machines = watched.machines();
+                for ingress in &ours {
+                    if let Some(wanted) = status::addresses(ingress, options.address, &machines) {
+                        status::write(&options.client, ingress, &wanted).await;
+                    }
+                }
+            }
+            let is_missing = open.is_none() && !ours.is_empty();
+            tokio::select! {
+                () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
+                () = tokio::time::sleep_until(clock::now() + PORT_AGAIN), if is_missing => {}
+            }
+        }
+    };
+    tokio::select! {
+        () = shutdown.wait() => Ok(()),
+        () = working => Ok(()),
+    }
+}
+
+/// Opens the ports. Whether all of them are.
+async fn listen(server: &Server, (http, https): (u16, u16)) -> bool {
+    let mut listeners = Vec::new();
+    for (port, is_tls) in [(http, false), (https, true)].into_iter().filter(|(port, _)| *port > 0) {
+        match Server::listen(port).await {
+            Ok(listener) => listeners.push((listener, is_tls)),
+            Err(error) => {
+                tracing::warn!(%error, port, "Ingresses are not served: a port is not free");
+                return false;
+            }
+        }
+    }
+    for (listener, is_tls) in listeners {
+        tasks::spawn("ingress", server.clone().serve(listener, is_tls));
+    }
+    true
+}
+
+/// Makes the class. Ingresses that name none get it, unless there was another default class before.
+async fn ensure_class(client: &kube::Client) {
+    let api: Api<IngressClass> = Api::all(client.clone());
+    let annotation = "ingressclass.kubernetes.io/is-default-class";
+    let is_default = |class: &IngressClass| {
+        let notes = class.metadata.annotations.as_ref();
+        notes.and_then(|notes| notes.get(annotation)).is_some_and(|it| it == "true")
+    };
+    loop {
+        let made = async {
+            // Of several defaults the youngest counts: this one must not displace another.
+            let is_first = !api.list(&ListParams::default()).await?.items.iter().any(is_default);
+            let notes = json!({annotation: is_first.to_string()});
+            let class = json!({"metadata": {"name": CLASS, "annotations": notes},
+                "spec": {"controller": CONTROLLER}});
+            let class = serde_json::from_value(class).expect("it is an IngressClass");
+            api.create(&PostParams::default(), &class).await
+        };
+        match made.await {
+            Ok(_) => return,
+            Err(kube::Error::Api(status)) if status.code == 409 => return,
+            Err(error) => {
+                let error = message_of(&error);
+                tracing::debug!(error, "the IngressClass is not there yet");
+                tokio::time::sleep(PORT_AGAIN).await;
+            }
+        }
+    }
+}
+
+// === impl Watched ===
+
+impl Watched {
+    fn new() -> Self {
+        Self {
+            classes: Cache::new(&[]),
+            ingresses: Cache::new(&[]),
+            secrets: Cache::new(&[]),
+            backends: Backends::new(),
+            wake: Arc::new(Notify::new()),
+        }
+    }
+
+    /// The Ingresses of a class that is this controller's.
+    fn ours(&self) -> Vec<Arc<Ingress>> {
+        let classes = self.classes.all();
+        let ours = classes.iter().filter(|class| {
+            class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
+        });
+        let ours: BTreeSet<&str> = ours.filter_map(|it| it.metadata.name.as_deref()).collect();
+        let mut all = self.ingresses.all();
+        all.retain(|ingress| class_of(ingress).is_some_and(|class| ours.contains(class)));
+        // The oldest has a host, its certificate, too.
+        all.sort_by_key(|it| it.metadata.creation_timestamp.as_ref().map(|at| at.0));
+        all
+    }
+
+    async fn follow_ingresses(&self, client: &kube::Client, shutdown: &Shutdown) {
+        let wake = self.wake.clone();
+        self.classes.subscribe(move |_| wake.notify_one());
+        let wake = self.wake.clone();
+        self.ingresses.subscribe(move |_| wake.notify_one());
+        let config = watcher::Config::default;
+        let stop = || shutdown.clone();
+        let api = Api::all(client.clone());
+        spawn_watch("ingress-classes", api, config(), self.classes.clone(), stop());
+        let api = Api::all(client.clone());
+        spawn_watch("ingress-ingresses", api, config(), self.ingresses.clone(), stop());
+        self.classes.wait_synced().await;
+        self.ingresses.wait_synced().await;
+    }
+
+    /// What only matters once there is an Ingress.
+    async fn follow_others(&self, client: &kube::Client, shutdown: &Shutdown) {
+        let wake = self.wake.clone();
+        self.secrets.subscribe(move |_| wake.notify_one());
+        let config = watcher::Config::default;
+        let stop = || shutdown.clone();
+        let api = Api::all(client.clone());
+        let of_tls = config().fields("type=kubernetes.io/tls");
+        spawn_watch("ingress-secrets", api, of_tls, self.secrets.clone(), stop());
+        let api = Api::all(client.clone());
+        let Backends { services, slices } = &self.backends;
+        spawn_watch("ingress-services", api, config(), services.clone(), stop());
+        let api = Api::all(client.clone());
+        spawn_watch("ingress-endpointslices", api, config(), slices.clone(), stop());
+        self.secrets.wait_synced().await;
+        services.wait_synced().await;
+        slices.wait_synced().await;
+    }
+
+    /// The machines with an API server: those run this controller, too.
+    fn machines(&self) -> BTreeSet<IpAddr> {
+        let slice = self.backends.slices.get(&Key::new("default", "kubernetes"));
+        let endpoints = slice.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        endpoints.flat_map(|it| &it.addresses).filter_map(|it| it.parse().ok()).collect()
+    }
+}
+
+fn class_of(ingress: &Ingress) -> Option<&str> {
+    let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    let old = ingress.metadata.annotations.as_ref().and_then(|all| all.get(OLD_CLASS));
+    class.or(old.map(String::as_str))
+}

@@ -1,0 +1,127 @@
+//! The sockets to which clients from outside come.
+//!
+//! Owns: connections, TLS, and their bounds. Must not know: where requests go.
+
+use std::convert::Infallible;
+use std::net::Ipv6Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use kijabi_base::net::Heard;
+use kijabi_base::tasks::{self, Shutdown};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use crate::certificates::Certificates;
+use crate::forward::{Forwarder, Origin};
+use crate::limits::{CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_MAX, STREAMS_MAX};
+
+/// What each connection needs.
+#[derive(Clone)]
+pub(crate) struct Server {
+    forwarder: Arc<Forwarder>,
+    tls: TlsAcceptor,
+    places: Arc<Semaphore>,
+    shutdown: Shutdown,
+}
+
+// === impl Server ===
+
+impl Server {
+    pub(crate) fn new(
+        forwarder: Arc<Forwarder>,
+        certificates: Arc<Certificates>,
+        shutdown: Shutdown,
+    ) -> Self {
+        let config = ServerConfig::builder().with_no_client_auth();
+        let mut config = config.with_cert_resolver(certificates);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Self {
+            forwarder,
+            tls: Arc::new(config).into(),
+            places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            shutdown,
+        }
+    }
+
+    /// Listens at a port of all addresses, IPv4 and IPv6.
+    pub(crate) async fn listen(port: u16) -> std::io::Result<TcpListener> {
+        match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
+            // Without IPv6.
+            Err(error) if error.kind() != std::io::ErrorKind::AddrInUse => {
+                TcpListener::bind(("0.0.0.0", port)).await
+            }
+            listener => listener,
+        }
+    }
+
+    /// Serves who comes until the shutdown.
+    pub(crate) async fn serve(self, listener: TcpListener, is_tls: bool) {
+        let port = listener.local_addr().map_or(0, |address| address.port());
+        loop {
+            let accepted = tokio::select! {
+                () = self.shutdown.wait() => return,
+                accepted = listener.accept() => accepted,
+            };
+            let Ok((stream, client)) = accepted else {
+                // Out of descriptors: others have to close theirs first.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            let Ok(place) = self.places.clone().acquire_owned().await else { return };
+            let (server, from) = (self.clone(), Origin { client, port, is_tls });
+            tasks::spawn("ingress-connection", async move {
+                let _place = place;
+                server.connection(stream, from).await;
+            });
+        }
+    }
+
+    async fn connection(&self, stream: TcpStream, from: Origin) {
+        let _ = stream.set_nodelay(true);
+        if !from.is_tls {
+            return self.converse(stream, from).await;
+        }
+        match tokio::time::timeout(HANDSHAKE_MAX, self.tls.accept(stream)).await {
+            Ok(Ok(stream)) => self.converse(stream, from).await,
+            Ok(Err(error)) => tracing::debug!(%error, client = %from.client, "no TLS connection"),
+            Err(_) => {}
+        }
+    }
+
+    async fn converse<S>(&self, stream: S, from: Origin)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
+        builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
+        builder.http2().keep_alive_interval(HEADER_MAX);
+        let (forwarder, heard) = (self.forwarder.clone(), Heard::new());
+        let service = service_fn(|request| {
+            heard.mark();
+            let forwarder = forwarder.clone();
+            async move { Ok::<_, Infallible>(forwarder.answer(request, from).await) }
+        });
+        let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        let mut serving = std::pin::pin!(serving);
+        tokio::select! {
+            _ = serving.as_mut() => return,
+            () = heard.silent_for(HEADER_MAX) => return,
+            () = self.shutdown.wait() => serving.as_mut().graceful_shutdown(),
+        }
+        let _ = tokio::time::timeout(DRAIN_MAX, serving).await;
+    }
+}
+
+/// Where a client can connect to a listener on this machine.
+#[cfg(test)]
+pub(crate) fn local(listener: &TcpListener) -> std::net::SocketAddr {
+    std::net::SocketAddr::from(([127, 0, 0, 1], listener.local_addr().expect("it is bound").port()))
+}

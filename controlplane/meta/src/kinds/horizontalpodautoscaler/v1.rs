@@ -1,0 +1,422 @@
+//! The form of autoscaling/v1: one target for the CPU, and everything else in annotations.
+//!
+//! Owns: the way from one form to the other. Must not know: any rule; those are the stored form's.
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::super::golang;
+use super::super::look::{Change, Look};
+use super::{HorizontalPodAutoscaler, cpu_metric};
+use crate::field::FieldError;
+use crate::kind::Strategy;
+
+/// The rules of autoscaling/v1 HorizontalPodAutoscalers.
+#[derive(Debug)]
+pub struct Older;
+
+const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
+const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
+const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+
+/// A field: where it is in v2, its name in v1, and what v1 shows if there is none.
+type Renamed = (&'static [&'static str], &'static str, &'static str);
+
+/// The fields of a metric's target, by its source.
+const SOURCES: [(&str, &[Renamed]); 5] = [
+    (
+        "object",
+        &[
+            (&["describedObject"], "target", ""),
+            (&["metric", "name"], "metricName", ""),
+            (&["target", "value"], "targetValue", "0"),
+            (&["metric", "selector"], "selector", ""),
+            (&["target", "averageValue"], "averageValue", ""),
+        ],
+    ),
+    (
+        "pods",
+        &[
+            (&["metric", "name"], "metricName", ""),
+            (&["target", "averageValue"], "targetAverageValue", "0"),
+            (&["metric", "selector"], "selector", ""),
+        ],
+    ),
+    (
+        "resource",
+        &[
+            (&["name"], "name", ""),
+            (&["target", "averageUtilization"], "targetAverageUtilization", ""),
+            (&["target", "averageValue"], "targetAverageValue", ""),
+        ],
+    ),
+    (
+        "containerResource",
+        &[
+            (&["name"], "name", ""),
+            (&["target", "averageUtilization"], "targetAverageUtilization", ""),
+            (&["target", "averageValue"], "targetAverageValue", ""),
+            (&["container"], "container", ""),
+        ],
+    ),
+    (
+        "external",
+        &[
+            (&["metric", "name"], "metricName", ""),
+            (&["metric", "selector"], "metricSelector", ""),
+            (&["target", "value"], "targetValue", ""),
+            (&["target", "averageValue"], "targetAverageValue", ""),
+        ],
+    ),
+];
+
+/// The fields of a metric's present value, by its source.
+const CURRENT: [(&str, &[Renamed]); 5] = [
+    (
+        "object",
+        &[
+            (&["describedObject"], "target", ""),
+            (&["metric", "name"], "metricName", ""),
+            (&["current", "value"], "currentValue", "0"),
+            (&["metric", "selector"], "selector", ""),
+            (&["current", "averageValue"], "averageValue", ""),
+        ],
+    ),
+    (
+        "pods",
+        &[
+            (&["metric", "name"], "metricName", ""),
+            (&["current", "averageValue"], "currentAverageValue", "0"),
+            (&["metric", "selector"], "selector", ""),
+        ],
+    ),
+    (
+        "resource",
+        &[
+            (&["name"], "name", ""),
+            (&["current", "averageUtilization"], "currentAverageUtilization", ""),
+            (&["current", "averageValue"], "currentAverageValue", "0"),
+        ],
+    ),
+    (
+        "containerResource",
+        &[
+            (&["name"], "name", ""),
+            (&["current", "averageUtilization"], "currentAverageUtilization", ""),
+            (&["current", "averageValue"], "currentAverageValue", "0"),
+            (&["container"], "container", ""),
+        ],
+    ),
+    (
+        "external",
+        &[
+            (&["metric", "name"], "metricName", ""),
+            (&["metric", "selector"], "metricSelector", ""),
+            (&["current", "value"], "currentValue", "0"),
+            (&["current", "averageValue"], "currentAverageValue", ""),
+        ],
+    ),
+];
+
+type Table = [(&'static str, &'static [Renamed]); 5];
+
+/// Metrics in the form of v1.
+fn to_older(table: &Table, metrics: &[Value]) -> Value {
+    let one = |metric: &Value| {
+        let mut out = json!({"type": metric.text("type")});
+        for (source, fields) in table.iter().filter(|(source, _)| metric.has(source)) {
+            let mut renamed = Map::new();
+            for (path, name, zero) in *fields {
+                let found = path.iter().fold(&metric[*source], |at, part| at.get_or_null(part));
+                match (found, *zero) {
+                    (Value::Null, "") => {}
+                    (Value::Null, zero) => drop(renamed.insert((*name).into(), zero.into())),
+                    (found, _) => drop(renamed.insert((*name).into(), found.clone())),
+                }
+            }
+            out[*source] = renamed.into();
+        }
+        out
+    };
+    metrics.iter().map(one).collect()
+}
+
+/// Metrics in the form of v2.
+fn to_newer(table: &Table, metrics: &[Value]) -> Vec<Value> {
+    let one = |metric: &Value| {
+        let mut out = json!({"type": metric.text("type")});
+        for (source, fields) in table.iter().filter(|(source, _)| metric.has(source)) {
+            for (path, name, _) in *fields {
+                let found = metric[*source].get_or_null(name);
+                if found.is_null() {
+                    continue;
+                }
+                let (last, parents) = path.split_last().expect("a path has a part");
+                let place = parents.iter().fold(out.child(source), |at, part| at.child(part));
+                place.put(last, found.clone());
+            }
+        }
+        out
+    };
+    metrics.iter().map(one).collect()
+}
+
+/// Says which kind of target each metric has, which v1 leaves to its fields.
+fn name_targets(metrics: &mut [Value]) {
+    for metric in metrics {
+        for (source, _) in SOURCES {
+            let Some(target) = metric.child_if(source).map(|it| it.child("target")) else {
+                continue;
+            };
+            let has_average = target.has("averageValue");
+            let kind = match source {
+                "resource" | "containerResource" if target.has("averageUtilization") => {
+                    "Utilization"
+                }
+                "object" if !has_average => "Value",
+                "external" if target.has("value") => "Value",
+                _ => "AverageValue",
+            };
+            if source == "object" && has_average && target.text("value") == "0" {
+                target.drop_field("value");
+            }
+            target.put("type", kind);
+        }
+    }
+}
+
+/// The share of the CPU that a metric aims at, if it is the one that v1 has a field for.
+fn cpu_percent(metric: &Value) -> Option<i64> {
+    let resource = metric.get_or_null("resource");
+    let is_cpu = metric.text("type") == "Resource" && resource.text("name") == "cpu";
+    resource["target"].int_opt("averageUtilization").filter(|_| is_cpu)
+}
+
+/// Makes the stored form the older one.
+pub fn from_stored(object: &mut Value) {
+    let (spec, status) = (object.get_or_null("spec").clone(), object.get_or_null("status").clone());
+    let (cpu, others): (Vec<_>, Vec<_>) =
+        spec.list("metrics").iter().cloned().partition(|it| cpu_percent(it).is_some());
+    let mut notes = take_notes(object);
+    notes
+        .retain(|key, _| ![METRICS, CURRENT_METRICS, CONDITIONS, BEHAVIOR].contains(&key.as_str()));
+    let mut note =
+        |key: &str, value: Value| drop(notes.insert(key.into(), value.to_string().into()));
+    if !others.is_empty() {
+        note(METRICS, to_older(&SOURCES, &others));
+    }
+    if !status.list("currentMetrics").is_empty() {
+        note(CURRENT_METRICS, to_older(&CURRENT, status.list("currentMetrics")));
+    }
+    if !status.list("conditions").is_empty() {
+        note(CONDITIONS, status["conditions"].clone());
+    }
+    if spec.has("behavior") {
+        let shown = golang::compact("HorizontalPodAutoscalerBehavior", &spec["behavior"]);
+        notes.insert(BEHAVIOR.into(), shown.into());
+    }
+    put_notes(object, notes);
+    let older = object.child("spec");
+    older.drop_field("metrics");
+    older.drop_field("behavior");
+    if let Some(percent) = cpu.first().and_then(cpu_percent) {
+        older.put("targetCPUUtilizationPercentage", percent);
+    }
+    let mut older = json!({"currentReplicas": status.int("currentReplicas"),
+        "desiredReplicas": status.int("desiredReplicas")});
+    for field in ["observedGeneration", "lastScaleTime"] {
+        older.copy_field(field, &status);
+    }
+    let is_cpu = |it: &&Value| it["resource"].text("name") == "cpu";
+    let current = status.list("currentMetrics").iter().filter(is_cpu);
+    let mut percent =
+        current.filter_map(|it| it["resource"]["current"].int_opt("averageUtilization"));
+    if let Some(percent) = percent.next_back() {
+        older.put("currentCPUUtilizationPercentage", percent);
+    }
+    object.put("status", older);
+    object.put("apiVersion", "autoscaling/v1");
+}
+
+/// Makes the older form the stored one. Annotations that say nothing readable are dropped.
+pub fn to_stored(object: &mut Value) {
+    let mut notes = take_notes(object);
+    let mut noted = |key: &str| {
+        let text = notes.remove(key)?;
+        serde_json::from_str::<Value>(text.as_str().unwrap_or_default()).ok()
+    };
+    let (metrics, current) = (noted(METRICS), noted(CURRENT_METRICS));
+    let (conditions, behavior) = (noted(CONDITIONS), noted(BEHAVIOR));
+    put_notes(object, notes);
+    let spec = object.child("spec");
+    let mut all =
+        to_newer(&SOURCES, metrics.as_ref().and_then(Value::as_array).map_or(&[], Vec::as_slice));
+    name_targets(&mut all);
+    all.extend(spec.int_opt("targetCPUUtilizationPercentage").map(cpu_metric));
+    spec.drop_field("targetCPUUtilizationPercentage");
+    if !all.is_empty() {
+        spec.put("metrics", all);
+    }
+    if let Some(behavior) = behavior.map(with_small_letters).filter(|it| *it != json!({})) {
+        spec.put("behavior", behavior);
+    }
+    if let Some(status) = object.child_if("status") {
+        let percent = status.int_opt("currentCPUUtilizationPercentage");
+        status.drop_field("currentCPUUtilizationPercentage");
+        let of_cpu = percent.map(|percent| {
+            json!([{"type": "Resource",
+                "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}])
+        });
+        let noted = current.and_then(|it| it.as_array().map(|all| to_newer(&CURRENT, all).into()));
+        status.put("currentMetrics", noted.or(of_cpu).unwrap_or_default());
+        if let Some(conditions) = conditions.filter(Value::is_array) {
+            status.put("conditions", conditions);
+        }
+    }
+    object.put("apiVersion", "autoscaling/v2");
+}
+
+/// The annotations, taken out of the object.
+fn take_notes(object: &mut Value) -> Map<String, Value> {
+    let notes = object.child("metadata").get_mut("annotations").map(Value::take);
+    match notes {
+        Some(Value::Object(notes)) => notes,
+        _ => Map::new(),
+    }
+}
+
+fn put_notes(object: &mut Value, notes: Map<String, Value>) {
+    let metadata = object.child("metadata");
+    if notes.is_empty() {
+        metadata.drop_field("annotations");
+    } else {
+        metadata.put("annotations", notes);
+    }
+}
+
+/// Fields by their JSON names instead of Go's, without those that are not set.
+fn with_small_letters(value: Value) -> Value {
+    match value {
+        Value::Object(map) => {
+            let fields = map.into_iter().filter(|(_, value)| !value.is_null());
+            let renamed = fields.map(|(name, value)| {
+                let mut letters = name.chars();
+                let first = letters.next().map(|letter| letter.to_ascii_lowercase());
+                (first.into_iter().chain(letters).collect(), with_small_letters(value))
+            });
+            Value::Object(renamed.collect())
+        }
+        Value::Array(all) => all.into_iter().map(with_small_letters).collect(),
+        other => other,
+    }
+}
+
+fn stored(object: &Value) -> Value {
+    let mut stored = object.clone();
+    to_stored(&mut stored);
+    stored
+}
+
+impl Strategy for Older {
+    fn to_storage(&self, object: &mut Value) {
+        to_stored(object);
+    }
+
+    fn to_served(&self, object: &mut Value) {
+        from_stored(object);
+    }
+
+    fn default(&self, object: &mut Value) {
+        let has_status = object.has("status");
+        to_stored(object);
+        HorizontalPodAutoscaler.default(object);
+        from_stored(object);
+        if !has_status {
+            object.drop_field("status");
+        }
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        to_stored(object);
+        HorizontalPodAutoscaler.prepare_create(object);
+        from_stored(object);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        to_stored(object);
+        HorizontalPodAutoscaler.prepare_update(object, &stored(old));
+        from_stored(object);
+    }
+
+    fn prepare_status_update(&self, object: &mut Value, old: &Value) {
+        to_stored(object);
+        HorizontalPodAutoscaler.prepare_status_update(object, &stored(old));
+        from_stored(object);
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        HorizontalPodAutoscaler.validate_create(&stored(object))
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        HorizontalPodAutoscaler.validate_update(&stored(object), &stored(old))
+    }
+
+    fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        HorizontalPodAutoscaler.validate_status_update(&stored(object), old)
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        HorizontalPodAutoscaler.row(&stored(object), now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_lost_on_the_way_to_v1_and_back() {
+        let object = json!({
+            "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": "web", "annotations": {"mine": "x"}},
+            "spec": {"maxReplicas": 3, "minReplicas": 1,
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+                "metrics": [
+                    {"type": "Object", "object": {"describedObject": {"kind": "Service", "name": "s"},
+                        "metric": {"name": "hits"}, "target": {"type": "Value", "value": "10k"}}},
+                    {"type": "Pods", "pods": {"metric": {"name": "rps"},
+                        "target": {"type": "AverageValue", "averageValue": "5"}}},
+                    cpu_metric(70),
+                ],
+                "behavior": {"scaleDown": {"selectPolicy": "Disabled",
+                    "policies": [{"type": "Pods", "value": 1, "periodSeconds": 15}]}}},
+            "status": {"currentReplicas": 1, "desiredReplicas": 2,
+                "conditions": [{"type": "AbleToScale", "status": "True"}],
+                "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu",
+                    "current": {"averageUtilization": 12, "averageValue": "6m"}}}]},
+        });
+        let mut older = object.clone();
+        from_stored(&mut older);
+        assert_eq!(older["spec"]["targetCPUUtilizationPercentage"], 70);
+        assert_eq!(older["status"]["currentCPUUtilizationPercentage"], 12);
+        assert!(!older["spec"].has("metrics") && !older["spec"].has("behavior"));
+        let notes = &older["metadata"]["annotations"];
+        assert_eq!(notes["mine"], "x");
+        assert!(notes.text(BEHAVIOR).starts_with(r#"{"ScaleUp":null,"ScaleDown":{"#), "{notes}");
+        to_stored(&mut older);
+        assert_eq!(older, object);
+    }
+
+    #[test]
+    fn v1_has_the_defaults_of_v2() {
+        let mut object = json!({"metadata": {"name": "x"}, "spec": {"maxReplicas": 2}});
+        Older.default(&mut object);
+        assert_eq!(
+            object["spec"],
+            json!({"maxReplicas": 2, "minReplicas": 1,
+            "targetCPUUtilizationPercentage": 80})
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! Updates through `/ephemeralcontainers`: containers for looking into a pod that runs.
+//!
+//! Owns: what such an update may change. Must not know: what a container may be, which is checked with the
+//! rest of the spec.
+
+use serde_json::Value;
+
+use super::check;
+use crate::field::FieldError;
+use crate::kinds::golang;
+use crate::kinds::look::{Change, Look, bump_generation_if, same};
+
+const LIST: &str = "ephemeralContainers";
+const PATH: &str = "spec.ephemeralContainers";
+/// The annotation of pods that a node runs from a file of its own.
+const MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// Prepares such an update: the list and nothing else.
+pub fn prepare_ephemeral(object: &mut Value, old: &Value) {
+    let wished = object.child("spec").clone();
+    object.copy_field("spec", old);
+    object.copy_field("status", old);
+    object.child("spec").copy_field(LIST, &wished);
+    let before = old.get_or_null("metadata");
+    let metadata = object.child("metadata");
+    for field in ["annotations", "deletionTimestamp", "finalizers", "labels", "ownerReferences"] {
+        metadata.copy_field(field, before);
+    }
+    let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
+    bump_generation_if(changed, object, old);
+}
+
+/// What is wrong with such an update.
+pub fn validate_ephemeral(object: &Value, old: &Value) -> Vec<FieldError> {
+    if old.get_or_null("metadata").get_or_null("annotations").has(MIRROR) {
+        let detail = "static pods do not support ephemeral containers";
+        return vec![FieldError::forbidden("", detail)];
+    }
+    let mut errors = check::pod(object);
+    let new = object.get_or_null("spec").list(LIST);
+    for before in old.get_or_null("spec").list(LIST) {
+        let name = before.text("name");
+        let detail = match new.iter().find(|one| one.text("name") == name) {
+            Some(now) if same(now, before) => continue,
+            Some(now) => {
+                let shown = |one| golang::pretty("EphemeralContainer", one);
+                let diff = golang::unified(&shown(before), &shown(now));
+                format!("existing ephemeral containers {name:?} may not be changed\n{diff}")
+            }
+            None => format!("existing ephemeral containers {name:?} may not be removed\n"),
+        };
+        errors.push(FieldError::forbidden(PATH, &detail));
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::kinds::pod::defaults;
+
+    fn pod(ephemeral: Value) -> Value {
+        let mut pod = json!({"metadata": {"name": "p", "generation": 1}, "spec": {
+            "containers": [{"name": "c", "image": "a"}], "ephemeralContainers": ephemeral}});
+        defaults::pod(&mut pod);
+        pod
+    }
+
+    #[test]
+    fn containers_are_added_and_never_changed() {
+        let one = |image: &str| json!([{"name": "d", "image": image, "targetContainerName": "c"}]);
+        let (none, old) = (pod(json!([])), pod(one("a")));
+        let mut new = old.clone();
+        new["spec"]["containers"][0]["image"] = "other".into();
+        prepare_ephemeral(&mut new, &none);
+        assert_eq!(new["spec"]["containers"], old["spec"]["containers"]);
+        assert_eq!(new["metadata"]["generation"], 2);
+        assert_eq!(validate_ephemeral(&new, &none), []);
+        let refused = |new: &Value| {
+            let errors = validate_ephemeral(new, &old);
+            errors.iter().map(ToString::to_string).collect::<Vec<_>>().join(";")
+        };
+        let text =
+            "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"d\" may not be";
+        assert_eq!(refused(&none), format!("{text} removed\n"));
+        assert!(refused(&pod(one("b"))).starts_with(&format!("{text} changed\n")));
+    }
+}

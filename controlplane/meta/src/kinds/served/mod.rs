@@ -1,0 +1,129 @@
+//! The table of the kinds that are served.
+//!
+//! Owns: the order, group by group as Kubernetes' discovery has it, which is what `kubectl api-resources`
+//! shows. The entries stand in a file for each family of groups.
+
+mod access;
+mod autoscaling;
+mod cluster;
+mod core;
+mod extensions;
+mod network;
+mod storage;
+mod workloads;
+
+use super::binding;
+use crate::kind::{Kind, Subresource};
+
+pub(super) const ALL_VERBS: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+/// What can be asked of a subresource that is a connection.
+pub(super) const CONNECT: &[&str] = &["create", "get"];
+/// The same for one to another server.
+pub(super) const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
+pub(super) const CREATE: &[&str] = &["create"];
+pub(super) const STATUS_VERBS: &[&str] = &["get", "patch", "update"];
+
+pub(super) const fn subresource(
+    name: &'static str,
+    gvk: (&'static str, &'static str, &'static str),
+    verbs: &'static [&'static str],
+) -> Subresource {
+    Subresource { name, gvk, verbs }
+}
+
+pub(super) const fn status(kind: &'static str) -> Subresource {
+    subresource("status", ("", "", kind), STATUS_VERBS)
+}
+
+pub(super) const SCALE: Subresource =
+    subresource("scale", ("autoscaling", "v1", "Scale"), STATUS_VERBS);
+
+/// What most entries have in common.
+pub(super) const COMMON: Kind = Kind {
+    group: "",
+    version: "v1",
+    kind: "",
+    plural: "",
+    singular: "",
+    short_names: &[],
+    categories: &[],
+    namespaced: true,
+    verbs: ALL_VERBS,
+    subresources: &[],
+    storage_prefix: "",
+    schema: "",
+    strategy: &binding::Binding,
+    columns: &[],
+    deprecation: "",
+    custom: None,
+};
+
+/// The kinds that are served, group by group in Kubernetes' order, resources by name.
+pub static KINDS: &[Kind] = &[
+    core::BINDING,
+    core::CONFIG_MAP,
+    core::ENDPOINTS,
+    core::EVENT,
+    core::LIMIT_RANGE,
+    core::NAMESPACE,
+    core::NODE,
+    storage::PERSISTENT_VOLUME_CLAIM,
+    storage::PERSISTENT_VOLUME,
+    core::POD,
+    core::POD_TEMPLATE,
+    core::REPLICATION_CONTROLLER,
+    core::RESOURCE_QUOTA,
+    core::SECRET,
+    core::SERVICE_ACCOUNT,
+    core::SERVICE,
+    extensions::API_SERVICE,
+    workloads::CONTROLLER_REVISION,
+    workloads::DAEMON_SET,
+    workloads::DEPLOYMENT,
+    workloads::REPLICA_SET,
+    workloads::STATEFUL_SET,
+    cluster::EVENT,
+    access::SELF_SUBJECT_REVIEW,
+    access::TOKEN_REVIEW,
+    access::LOCAL_SUBJECT_ACCESS_REVIEW,
+    access::SELF_SUBJECT_ACCESS_REVIEW,
+    access::SELF_SUBJECT_RULES_REVIEW,
+    access::SUBJECT_ACCESS_REVIEW,
+    autoscaling::AUTOSCALER,
+    autoscaling::OLDER_AUTOSCALER,
+    workloads::CRON_JOB,
+    workloads::JOB,
+    access::CERTIFICATE_SIGNING_REQUEST,
+    network::INGRESS_CLASS,
+    network::INGRESS,
+    cluster::IP_ADDRESS,
+    network::NETWORK_POLICY,
+    cluster::SERVICE_CIDR,
+    workloads::POD_DISRUPTION_BUDGET,
+    access::CLUSTER_ROLE_BINDING,
+    access::CLUSTER_ROLE,
+    access::ROLE_BINDING,
+    access::ROLE,
+    storage::CSI_DRIVER,
+    storage::CSI_NODE,
+    storage::CSI_STORAGE_CAPACITY,
+    storage::STORAGE_CLASS,
+    storage::VOLUME_ATTACHMENT,
+    storage::VOLUME_ATTRIBUTES_CLASS,
+    extensions::MUTATING_ADMISSION_POLICY,
+    extensions::MUTATING_ADMISSION_POLICY_BINDING,
+    extensions::MUTATING_WEBHOOK_CONFIGURATION,
+    extensions::VALIDATING_ADMISSION_POLICY,
+    extensions::VALIDATING_ADMISSION_POLICY_BINDING,
+    extensions::VALIDATING_WEBHOOK_CONFIGURATION,
+    extensions::CUSTOM_RESOURCE_DEFINITION,
+    cluster::PRIORITY_CLASS,
+    cluster::LEASE,
+    cluster::RUNTIME_CLASS,
+    cluster::ENDPOINT_SLICE,
+    cluster::FLOW_SCHEMA,
+    cluster::PRIORITY_LEVEL_CONFIGURATION,
+    autoscaling::NODE_METRICS,
+    autoscaling::POD_METRICS,
+];

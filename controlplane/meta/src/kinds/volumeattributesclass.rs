@@ -1,0 +1,44 @@
+//! VolumeAttributesClasses: what a volume is like beyond its size, as its driver understands it.
+//!
+//! Owns: the rules of storage.k8s.io/v1 VolumeAttributesClass. Must not know: volumes.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::look::{Look, same};
+use super::show;
+use super::storageclass::{parameters, provisioner};
+use crate::field::FieldError;
+use crate::kind::Strategy;
+
+/// The rules of VolumeAttributesClasses.
+#[derive(Debug)]
+pub struct VolumeAttributesClass;
+
+impl Strategy for VolumeAttributesClass {
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = provisioner(object.text("driverName"), "driverName");
+        errors.extend(parameters(object));
+        if object.size("parameters") == 0 {
+            let detail = "must contain at least one key/value pair";
+            errors.push(FieldError::required("parameters", detail));
+        }
+        errors
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors: Vec<_> = ["driverName", "parameters"]
+            .into_iter()
+            .filter(|field| !same(object.get_or_null(field), old.get_or_null(field)))
+            .map(|field| {
+                FieldError::forbidden(field, &format!("updates to {field} are forbidden."))
+            })
+            .collect();
+        errors.extend(self.validate_create(object));
+        errors
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![show::name(object), object.text("driverName").into(), show::age(object, now)]
+    }
+}

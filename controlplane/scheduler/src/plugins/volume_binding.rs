@@ -1,0 +1,199 @@
+//! VolumeBinding: pods go where their volumes are, or where they can get some.
+//!
+//! Owns: choosing volumes for claims that wait for a pod. Must not know: how that is written to the API
+//! (`volumes.rs`). Claims of a class that binds at once are the binder's affair: a pod waits for them.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kijabi_client::Key;
+use kijabi_client::quantity::whole;
+use kijabi_client::volumes::{
+    NO_PROVISIONER, Place, Search, WAIT_FOR_FIRST_CONSUMER, best_match, class_of_claim,
+    class_of_volume, is_bound_to, is_complete, reaches, volume_of,
+};
+
+use crate::cluster::{Cluster, Slot};
+use crate::framework::{Filter, Plugin, Reason, Refusal, View};
+use crate::node::Node;
+use crate::pod::PodInfo;
+use crate::selector::Labels;
+use crate::storage::{Reserved, Storage};
+
+/// A claim that waits for a pod.
+struct Waiting {
+    claim: Arc<PersistentVolumeClaim>,
+    class: Arc<StorageClass>,
+    /// The node that another pod had it given to.
+    selected: Option<String>,
+    /// Volumes that may suit it somewhere.
+    volumes: Vec<Arc<PersistentVolume>>,
+}
+
+#[derive(Default)]
+struct Volumes {
+    bound: Vec<Arc<PersistentVolume>>,
+    is_any_gone: bool,
+    /// The smallest first, so that large volumes are left for those who need them.
+    waiting: Vec<Waiting>,
+}
+
+/// Why no node can take the pod yet, whatever it is like.
+pub fn barred(pod: &PodInfo, storage: &Storage) -> Option<String> {
+    let mut is_waiting = false;
+    for one in &pod.claims {
+        let name = &one.key.name;
+        let Some(claim) = storage.claims.get(&one.key) else {
+            return Some(if one.is_own {
+                format!(
+                    "waiting for ephemeral volume controller to create the persistentvolumeclaim \
+                     {name:?}"
+                )
+            } else {
+                format!("persistentvolumeclaim {name:?} not found")
+            });
+        };
+        let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+        if phase == Some("Lost") {
+            let volume = volume_of(claim).unwrap_or_default();
+            return Some(format!(
+                "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
+            ));
+        }
+        if claim.metadata.deletion_timestamp.is_some() {
+            return Some(format!("persistentvolumeclaim {name:?} is being deleted"));
+        }
+        if one.is_own && !is_owner(pod, claim) {
+            let (namespace, pod) = (&pod.key.namespace, &pod.key.name);
+            return Some(format!(
+                "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
+            ));
+        }
+        is_waiting |= !is_complete(claim) && class_that_waits(claim, storage).is_none();
+    }
+    is_waiting.then(|| "pod has unbound immediate PersistentVolumeClaims".to_owned())
+}
+
+fn is_owner(pod: &PodInfo, claim: &PersistentVolumeClaim) -> bool {
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    owners.any(|owner| owner.controller == Some(true) && owner.uid == pod.uid)
+}
+
+/// The class of a claim that is to be bound when a pod uses it.
+fn class_that_waits(claim: &PersistentVolumeClaim, storage: &Storage) -> Option<Arc<StorageClass>> {
+    let class = storage.classes.get(&Key::new("", class_of_claim(claim)))?;
+    let waits = class.volume_binding_mode.as_deref() == Some(WAIT_FOR_FIRST_CONSUMER);
+    (waits && volume_of(claim).is_none()).then(|| class.clone())
+}
+
+/// The filter, if the pod uses claims.
+pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
+    (!pod.claims.is_empty())
+        .then(|| Box::new(Volumes::of(pod, &cluster.storage)) as Box<dyn Filter>)
+}
+
+/// What the pod's claims get on this node, as far as they have nothing yet.
+pub fn decide(pod: &PodInfo, cluster: &Cluster, node: &str) -> Option<Reserved> {
+    let volumes = Volumes::of(pod, &cluster.storage);
+    if volumes.waiting.is_empty() {
+        return None;
+    }
+    let chosen = volumes.choose(cluster.node(cluster.find(node)?))?;
+    Some(Reserved { node: node.to_owned(), ..chosen })
+}
+
+fn size(claim: &PersistentVolumeClaim) -> i64 {
+    let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+    let requests = resources.and_then(|resources| resources.requests.as_ref());
+    requests.and_then(|requests| requests.get("storage")).map_or(0, whole)
+}
+
+impl Volumes {
+    fn of(pod: &PodInfo, storage: &Storage) -> Self {
+        let mut all = Self::default();
+        for claim in pod.claims.iter().filter_map(|one| storage.claims.get(&one.key)) {
+            if is_complete(claim) {
+                match storage.volume_of(claim) {
+                    Some(volume) => all.bound.push(volume.clone()),
+                    None => all.is_any_gone = true,
+                }
+            } else if let Some(class) = class_that_waits(claim, storage) {
+                let name = class_of_claim(claim);
+                let may_suit = |volume: &&Arc<PersistentVolume>| {
+                    let is_free = volume.spec.as_ref().is_some_and(|it| it.claim_ref.is_none());
+                    let name_of_volume = volume.metadata.name.as_deref().unwrap_or_default();
+                    is_bound_to(volume, claim)
+                        || is_free
+                            && class_of_volume(volume) == name
+                            && !storage.is_taken(name_of_volume)
+                };
+                all.waiting.push(Waiting {
+                    claim: claim.clone(),
+                    class,
+                    selected: storage.selected_node(claim),
+                    volumes: storage.volumes.values().filter(may_suit).cloned().collect(),
+                });
+            }
+        }
+        all.waiting.sort_by_key(|one| size(&one.claim));
+        all
+    }
+
+    /// What the waiting claims get on a node, or nothing if one of them can get none there.
+    fn choose(&self, node: &Node) -> Option<Reserved> {
+        let place = Place { name: &node.name, labels: &node.labels };
+        let mut chosen = Reserved::default();
+        for one in &self.waiting {
+            if one.selected.as_ref().is_some_and(|selected| *selected != node.name) {
+                return None;
+            }
+            let key = Key::of(&*one.claim);
+            let name = |volume: &PersistentVolume| volume.metadata.name.clone().unwrap_or_default();
+            let is_left = |volume: &&Arc<PersistentVolume>| {
+                !chosen.volumes.iter().any(|(_, taken)| *taken == name(volume))
+            };
+            // A claim for which a volume is being made does not take another one.
+            let volumes = one.volumes.iter().filter(|_| one.selected.is_none()).filter(is_left);
+            match best_match(&one.claim, volumes, Search::On(place)) {
+                Some(volume) => chosen.volumes.push((key, name(&volume))),
+                None if can_be_made(&one.class, &node.labels) => chosen.new.push(key),
+                None => return None,
+            }
+        }
+        Some(chosen)
+    }
+}
+
+/// Whether a class makes volumes for a node.
+fn can_be_made(class: &StorageClass, labels: &Labels) -> bool {
+    let terms = class.allowed_topologies.as_deref().unwrap_or_default();
+    let holds = |term: &TopologySelectorTerm| {
+        term.match_label_expressions
+            .iter()
+            .flatten()
+            .all(|rule| labels.get(&rule.key).is_some_and(|value| rule.values.contains(value)))
+    };
+    class.provisioner != NO_PROVISIONER && (terms.is_empty() || terms.iter().any(holds))
+}
+
+impl Filter for Volumes {
+    fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
+        let node = view.node(slot);
+        let place = Place { name: &node.name, labels: &node.labels };
+        let reason = if self.is_any_gone {
+            Reason::VolumeGone
+        } else if !self.bound.iter().all(|volume| reaches(volume, place)) {
+            Reason::VolumeElsewhere
+        } else if self.choose(node).is_none() {
+            Reason::NoVolume
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::final_(Plugin::VolumeBinding, reason))
+    }
+}
+
+#[cfg(test)]
+#[path = "volume_binding_tests.rs"]
+mod tests;

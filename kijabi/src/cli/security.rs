@@ -1,0 +1,209 @@
+//! Flags of kube-apiserver about users, the audit log and encryption.
+//!
+//! Owns: their names and how they become settings.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+use kijabi_apiserver::Config;
+use kijabi_apiserver::audit::AuditConfig;
+use kijabi_apiserver::authn::front_proxy::RequestHeaders;
+use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
+
+/// How an API server knows users, and what it keeps of them.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Users, audit log and encryption")]
+pub(crate) struct SecurityFlags {
+    /// File with tokens, one a line: token,user,uid,"group1,group2".
+    #[arg(long)]
+    token_auth_file: Option<PathBuf>,
+    /// AuthenticationConfiguration: other issuers of tokens, and who may be anonymous.
+    #[arg(long, conflicts_with = "oidc_issuer_url")]
+    authentication_config: Option<PathBuf>,
+    #[command(flatten)]
+    oidc: OidcFlags,
+    #[command(flatten)]
+    proxies: ProxyFlags,
+    #[command(flatten)]
+    audit: AuditFlags,
+    /// EncryptionConfiguration: which objects are encrypted in the store, and with which keys.
+    #[arg(long)]
+    encryption_provider_config: Option<PathBuf>,
+    /// Read that file again when it changes.
+    #[arg(long, requires = "encryption_provider_config")]
+    encryption_provider_config_automatic_reload: bool,
+    /// Requests that read at the same time; with the next one, the seats that priority levels share.
+    #[arg(long, default_value_t = 400)]
+    max_requests_inflight: usize,
+    /// Requests that write at the same time.
+    #[arg(long, default_value_t = 200)]
+    max_mutating_requests_inflight: usize,
+}
+
+#[derive(Args, Debug)]
+#[expect(clippy::struct_field_names, reason = "they are the flags' names")]
+struct OidcFlags {
+    /// Issuer of OpenID Connect tokens.
+    #[arg(long, requires = "oidc_client_id")]
+    oidc_issuer_url: Option<String>,
+    /// Audience of its tokens.
+    #[arg(long, requires = "oidc_issuer_url")]
+    oidc_client_id: Option<String>,
+    /// Its certificate authority; the system's if not given.
+    #[arg(long, requires = "oidc_issuer_url")]
+    oidc_ca_file: Option<PathBuf>,
+    /// Claim with the user's name.
+    #[arg(long, default_value = "sub")]
+    oidc_username_claim: String,
+    /// What stands before users' names; `-` for nothing, the issuer if not given.
+    #[arg(long, default_value = "")]
+    oidc_username_prefix: String,
+    /// Claim with the user's groups.
+    #[arg(long, default_value = "")]
+    oidc_groups_claim: String,
+    /// What stands before groups.
+    #[arg(long, default_value = "")]
+    oidc_groups_prefix: String,
+    /// Ways in which its tokens may be signed, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "RS256")]
+    oidc_signing_algs: Vec<String>,
+    /// Claim that its tokens must have, as key=value; may be given again.
+    #[arg(long, value_parser = pair)]
+    oidc_required_claim: Vec<(String, String)>,
+}
+
+#[derive(Args, Debug)]
+#[expect(clippy::struct_field_names, reason = "they are the flags' names")]
+struct ProxyFlags {
+    /// Certificate authority of front proxies; the one in front-proxy-ca.crt if not given.
+    #[arg(long)]
+    requestheader_client_ca_file: Option<PathBuf>,
+    /// Common names of their certificates, separated by commas.
+    #[arg(long, value_delimiter = ',', default_value = "front-proxy-client")]
+    requestheader_allowed_names: Vec<String>,
+    /// Headers in which they say the user's name.
+    #[arg(long, value_delimiter = ',', default_value = "X-Remote-User")]
+    requestheader_username_headers: Vec<String>,
+    /// Headers in which they say the user's uid.
+    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Uid")]
+    requestheader_uid_headers: Vec<String>,
+    /// Headers in which they say the user's groups.
+    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group")]
+    requestheader_group_headers: Vec<String>,
+    /// What headers with more about the user begin with.
+    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Extra-")]
+    requestheader_extra_headers_prefix: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+#[expect(clippy::struct_field_names, reason = "they are the flags' names")]
+struct AuditFlags {
+    /// Audit policy: how much is logged of which requests.
+    #[arg(long)]
+    audit_policy_file: Option<PathBuf>,
+    /// Audit log; `-` is standard output.
+    #[arg(long)]
+    audit_log_path: Option<PathBuf>,
+    /// Days that old audit logs are kept; 0 for ever.
+    #[arg(long, default_value_t = 0)]
+    audit_log_maxage: u32,
+    /// Old audit logs that are kept; 0 for all.
+    #[arg(long, default_value_t = 0)]
+    audit_log_maxbackup: u32,
+    /// Megabytes of an audit log before another one is begun; 0 for 100.
+    #[arg(long, default_value_t = 0)]
+    audit_log_maxsize: u32,
+}
+
+fn pair(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("it has to be key=value")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl OidcFlags {
+    fn settings(&self) -> Option<Oidc> {
+        Some(Oidc {
+            issuer_url: self.oidc_issuer_url.clone()?,
+            client_id: self.oidc_client_id.clone()?,
+            ca_file: self.oidc_ca_file.clone(),
+            username_claim: self.oidc_username_claim.clone(),
+            username_prefix: self.oidc_username_prefix.clone(),
+            groups_claim: self.oidc_groups_claim.clone(),
+            groups_prefix: self.oidc_groups_prefix.clone(),
+            signing_algs: self.oidc_signing_algs.clone(),
+            required_claims: self.oidc_required_claim.iter().cloned().collect::<BTreeMap<_, _>>(),
+        })
+    }
+}
+
+/// These flags alone.
+#[derive(Parser, Debug)]
+#[command(name = "kube-apiserver", no_binary_name = true)]
+struct Alone {
+    #[command(flatten)]
+    flags: SecurityFlags,
+}
+
+impl SecurityFlags {
+    /// The flags in a list of arguments.
+    pub(crate) fn of(arguments: &[String]) -> Result<Self, clap::Error> {
+        Ok(Alone::try_parse_from(arguments)?.flags)
+    }
+
+    /// Settings with what these flags name.
+    pub(crate) fn apply(&self, config: Config) -> Config {
+        let (audit, proxies) = (&self.audit, &self.proxies);
+        Config {
+            authentication: AuthenticationConfig {
+                token_file: self.token_auth_file.clone(),
+                config_file: self.authentication_config.clone(),
+                oidc: self.oidc.settings(),
+                request_header_ca_file: proxies.requestheader_client_ca_file.clone(),
+                request_headers: RequestHeaders {
+                    allowed_names: proxies.requestheader_allowed_names.clone(),
+                    username: proxies.requestheader_username_headers.clone(),
+                    uid: proxies.requestheader_uid_headers.clone(),
+                    group: proxies.requestheader_group_headers.clone(),
+                    extra_prefix: proxies.requestheader_extra_headers_prefix.clone(),
+                },
+            },
+            audit: AuditConfig {
+                policy_file: audit.audit_policy_file.clone(),
+                log_path: audit.audit_log_path.clone(),
+                log_max_age_days: audit.audit_log_maxage,
+                log_max_backups: audit.audit_log_maxbackup,
+                log_max_megabytes: audit.audit_log_maxsize,
+            },
+            encryption_provider_config: self.encryption_provider_config.clone(),
+            encryption_provider_config_reloads: self.encryption_provider_config_automatic_reload,
+            read_only_in_flight_max: self.max_requests_inflight,
+            mutating_in_flight_max: self.max_mutating_requests_inflight,
+            ..config
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_become_settings() {
+        let of = |all: &[&str]| {
+            let all: Vec<String> = all.iter().map(|one| (*one).to_owned()).collect();
+            SecurityFlags::of(&all).map(|flags| flags.apply(Config::default()))
+        };
+        let usual = of(&[]).unwrap();
+        assert_eq!(usual.authentication, AuthenticationConfig::default());
+        let flags = ["--oidc-issuer-url=https://id", "--oidc-client-id=c", "--audit-log-path=-"];
+        let config = of(&flags).unwrap();
+        assert_eq!(config.audit.log_path, Some(PathBuf::from("-")));
+        let issuer = config.authentication.oidc.unwrap();
+        assert_eq!(
+            (issuer.username_claim.as_str(), issuer.signing_algs),
+            ("sub", vec!["RS256".to_owned()])
+        );
+        assert!(of(&["--oidc-issuer-url=https://id"]).is_err());
+    }
+}

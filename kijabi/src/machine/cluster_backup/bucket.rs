@@ -1,0 +1,161 @@
+//! Buckets of S3-compatible stores, with the settings that AWS' own tools take.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures::StreamExt as _;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::path::Path as Key;
+use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::transport::{Hashes, Https};
+
+/// Names of `AWS_…` variables and their values.
+pub(crate) type Variables = BTreeMap<String, String>;
+
+/// File of authorities that sign the store's certificate, besides those of the system.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+/// Where Amazon's machines ask for their roles.
+const ROLES: &str = "//169.254.169.254/";
+/// What goes up in one request. A store takes 10,000 for an object.
+const PART_BYTES: usize = 8 << 20;
+/// How long a store may say nothing in the middle of an object.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const RETRY: Duration = Duration::from_secs(30);
+const RETRIES_MAX: usize = 4;
+
+/// The variables of this process that say where a store is and who asks.
+pub(crate) fn variables() -> Variables {
+    let known = |name: &str| {
+        let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>();
+        name.starts_with("AWS_") && (name == CA_BUNDLE || key.is_ok())
+    };
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(name, value)| known(name) && !value.is_empty())
+        .collect()
+}
+
+/// A bucket.
+pub(super) struct Bucket {
+    store: AmazonS3,
+}
+
+// === impl Bucket ===
+
+impl Bucket {
+    pub(super) fn open(name: &str, variables: &Variables) -> anyhow::Result<Self> {
+        let read =
+            |file| std::fs::read_to_string(file).with_context(|| format!("{CA_BUNDLE}={file}"));
+        let authorities = variables.get(CA_BUNDLE).map(read).transpose()?;
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            retry_timeout: RETRY,
+            ..RetryConfig::default()
+        };
+        // Not all stores know how to delete several objects in one request.
+        let mut builder = AmazonS3Builder::new()
+            .with_http_connector(Https::new(authorities.as_deref())?)
+            .with_crypto_provider(Hashes::provider())
+            .with_retry(retry)
+            .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true");
+        for (name, value) in variables {
+            if let Ok(key) = name.to_ascii_lowercase().parse() {
+                builder = builder.with_config(key, value);
+            }
+        }
+        let store = builder.with_bucket_name(name).build().context("the store's settings")?;
+        Ok(Self { store })
+    }
+
+    /// Uploads a file; the object appears whole or not at all.
+    pub(super) async fn put(&self, file: &Path, key: &str) -> anyhow::Result<()> {
+        let (mut from, key) = (tokio::fs::File::open(file).await?, Key::parse(key)?);
+        let first = next_part(&mut from).await?;
+        if first.len() < PART_BYTES {
+            self.store.put(&key, first.into()).await.map_err(told)?;
+            return Ok(());
+        }
+        let mut upload = self.store.put_multipart(&key).await.map_err(told)?;
+        let sent = async {
+            let mut part = first;
+            while !part.is_empty() {
+                upload.put_part(part.into()).await.map_err(told)?;
+                part = next_part(&mut from).await?;
+            }
+            upload.complete().await.map_err(told)
+        };
+        if let Err(error) = sent.await {
+            // What has come would be kept, and paid for.
+            let _ = upload.abort().await;
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Downloads an object to a new file that is its owner's only.
+    pub(super) async fn get(&self, key: &str, file: &Path) -> anyhow::Result<()> {
+        match tokio::fs::remove_file(file).await {
+            Err(error) if error.kind() != ErrorKind::NotFound => bail!(error),
+            _ => {}
+        }
+        let made = std::fs::File::options().write(true).create_new(true).mode(0o600).open(file);
+        let mut to = tokio::fs::File::from_std(made?);
+        let found = self.store.get(&Key::parse(key)?).await.map_err(told)?;
+        let bytes = found.meta.size;
+        let (mut parts, mut written) = (found.into_stream(), 0);
+        while let Some(part) =
+            timeout(SILENCE_MAX, parts.next()).await.context("the store has fallen silent")?
+        {
+            let part = part.map_err(told)?;
+            to.write_all(&part).await?;
+            written += part.len() as u64;
+        }
+        ensure!(written == bytes, "{written} of {bytes} bytes came");
+        to.sync_all().await?;
+        Ok(())
+    }
+
+    /// Names of the objects directly below a key.
+    pub(super) async fn list(&self, key: &str) -> anyhow::Result<Vec<String>> {
+        let found = self.store.list_with_delimiter(Some(&Key::parse(key)?)).await;
+        let found = found.map_err(told)?;
+        let names = found.objects.iter().filter_map(|object| object.location.filename());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    pub(super) async fn remove(&self, key: &str) -> anyhow::Result<()> {
+        self.store.delete(&Key::parse(key)?).await.map_err(told)
+    }
+}
+
+async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    from.take(PART_BYTES as u64).read_to_end(&mut part).await?;
+    Ok(part)
+}
+
+/// The library's errors say everything two or three times, with the store's XML in them.
+fn told(error: object_store::Error) -> anyhow::Error {
+    let text = error.to_string();
+    let element = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        rest.split_once("</").map(|(inner, _)| inner)
+    };
+    if text.contains(ROLES) {
+        return anyhow!(
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set, and this machine has no role"
+        );
+    }
+    match (element("Code"), element("Message")) {
+        (Some(code), Some(message)) => anyhow!("{code}: {message}"),
+        (Some(code), None) => anyhow!("{code}"),
+        _ => anyhow!(text),
+    }
+}

@@ -1,0 +1,32 @@
+//! The process's allocator, and how idle threads give memory back.
+//!
+//! mimalloc keeps a page for the thread that took it. What other threads free in it is found when
+//! that thread next needs room, so after a burst idle threads hold pages in which nothing is used.
+//! No option of mimalloc's changes that: its own regular look counts allocations, not time.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use kijabi_base::clock::{self, Instant};
+pub use mimalloc::MiMalloc;
+
+/// Time between two looks of a thread, at least.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+thread_local! {
+    static LAST: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Gives back the pages of this thread in which nothing is used, unless it did so a moment ago. For
+/// threads that are about to wait.
+pub fn give_back() {
+    let now = clock::now();
+    if LAST.get().is_some_and(|last| now - last < INTERVAL) {
+        return;
+    }
+    LAST.set(Some(now));
+    #[allow(unsafe_code, reason = "a C function that may be called at any time, by any thread")]
+    unsafe {
+        libmimalloc_sys::mi_collect(true);
+    }
+}
