@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that are missing: `install.sh build|run|test ...`.
+# Installs the Debian packages that are missing: `install.sh build|run|lint|test ...`.
 set -euo pipefail
 declare -A packages=(
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static curl"
+    [lint]="python3 python3-pip"
     [test]="openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd"
 )
 missing=()

@@ -2,9 +2,10 @@
 # What must hold before anything else: formatting, lints, docs, dependency policy. Changes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scripts/install.sh build
+scripts/install.sh build lint
 source scripts/env.sh
 cargo fmt --all --check
+scripts/cluster-tests.sh lint
 cargo clippy --workspace --all-targets --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 # cargo-deny comes from the Rust registry and is kept beside the build.

@@ -16,3 +16,4 @@ stage "build" cargo build --workspace --all-targets --locked
 host=$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')
 export "CARGO_TARGET_${host}_RUNNER=$PWD/scripts/run-test-program.sh"
 stage "tests" cargo test --workspace --locked --quiet --no-fail-fast
+stage "cluster tests" scripts/cluster-tests.sh --durations=10

@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Runs the tests in tests/cluster against a lab; tests/cluster/README.md has the usage.
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+cd "$root/tests/cluster"
+export KIJABI_LAB="${KIJABI_LAB:-t$$}" KIJABI_LAB_DATA="${KIJABI_LAB_DATA:-/tmp/kj-lab}"
+export KIJABI_BINARY="${KIJABI_BINARY:-${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/debug/kijabi}"
+folder="$KIJABI_LAB_DATA/$KIJABI_LAB"
+listing="${KIJABI_CONFORMANCE:-$root/../shared/spec/conformance-1.36.yaml}"
+
+packages="${KIJABI_CLIENTS:-$HOME/.cache/kijabi/clients}/python-tests-$({ python3 --version; cat requirements.txt; } | sha256sum | cut -c1-8)"
+if [ ! -d "$packages" ]; then
+    python3 -m pip install -q --disable-pip-version-check --root-user-action=ignore --no-warn-conflicts \
+        --target "$packages.$$" -r requirements.txt
+    mv -T "$packages.$$" "$packages"
+fi
+export PYTHONPATH="$packages" PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 RUFF_NO_CACHE=true
+
+# Only the network is the master's: a machine that a test restarts must see this machine's mounts.
+on_master() {
+    KUBECONFIG="$folder/m-k8s/admin.conf" PATH="$folder/bin:$PATH" nsenter "--net=/run/netns/$KIJABI_LAB-m-k8s" "$@"
+}
+
+up() {
+    "$root/scripts/lab.sh" up --workers 2 | grep 'is up'
+    mkdir "$folder/.registry"
+    cat >"$folder/.registry/config.yml" <<TEXT
+version: 0.1
+log: {level: error, accesslog: {disabled: true}}
+storage: {filesystem: {rootdirectory: $folder/.registry/data}}
+http: {addr: "192.168.1.1:5000"}
+TEXT
+    nsenter "--net=/run/netns/$KIJABI_LAB-lan" setsid --fork docker-registry serve "$folder/.registry/config.yml" \
+        >"$folder/.registry/log" 2>&1 </dev/null
+    on_master python3 -m harness.images
+}
+
+down() {
+    [ -d "$folder" ] || return 0
+    ip netns pids "$KIJABI_LAB-lan" | xargs -r kill -9
+    "$root/scripts/lab.sh" destroy
+}
+
+run() {
+    local failed=0 empty=0
+    export KIJABI_RESULTS="$folder/.results-$$"
+    : >"$KIJABI_RESULTS"
+    # pytest exits with 5 if it selected no test, which may be so in one of the two passes.
+    pass() {
+        on_master python3 -m pytest -q -p xdist.plugin -p pytest_timeout "$@" ||
+            if [ $? -eq 5 ]; then empty=$((empty + 1)); else failed=1; fi
+    }
+    pass -m 'not serial' -n "${KIJABI_JOBS:-6}" --dist loadfile "$@"
+    pass -m serial "$@"
+    if [ -r "$listing" ]; then python3 -m harness.report "$KIJABI_RESULTS" "$listing" || failed=1; fi
+    if grep -H -A2 'panicked at' "$folder"/*/data/kijabi.log; then failed=1; fi
+    [ "$failed" -eq 0 ] && [ "$empty" -lt 2 ]
+}
+
+case ${1:-} in
+    up) down; up ;;
+    down) down ;;
+    exec) on_master "${@:2}" ;;
+    format) "$packages/bin/ruff" format -q --exclude '*.md' && "$packages/bin/ruff" check -q --fix ;;
+    lint) "$packages/bin/ruff" format -q --exclude '*.md' --check && "$packages/bin/ruff" check -q ;;
+    *)
+        if [ ! -d "$folder" ]; then
+            trap down EXIT
+            up
+        fi
+        run "$@"
+        ;;
+esac

@@ -1,0 +1,111 @@
+"""Builds images and pushes them to the lab's registry, which the nodes use in place of docker.io."""
+
+import gzip
+import hashlib
+import io
+import json
+import re
+import shutil
+import tarfile
+from pathlib import Path
+
+import requests
+
+from . import lab
+from .wait import eventually
+
+REGISTRY = "192.168.1.1:5000"
+OCI = "application/vnd.oci.image"
+
+
+def layer(files):
+    """A tar archive. A value is a file's bytes, a link's target (str), or a directory's mode (int)."""
+    out = io.BytesIO()
+    with tarfile.open(fileobj=out, mode="w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name.lstrip("/"))
+            entry.mode = 0o755
+            if isinstance(content, bytes):
+                entry.size = len(content)
+            elif isinstance(content, str):
+                entry.type, entry.linkname = tarfile.SYMTYPE, content
+            else:
+                entry.type, entry.mode = tarfile.DIRTYPE, content
+            archive.addfile(entry, io.BytesIO(content) if entry.isfile() else None)
+    return out.getvalue()
+
+
+def program(name):
+    """The files for `push` that put a program of this machine, with its libraries, in /usr/bin."""
+    path = shutil.which(name)
+    libraries = re.findall(r"(/\S+) \(0x", lab.run("ldd", path))
+    return {f"usr/bin/{name}": Path(path).read_bytes()} | {lib: Path(lib).read_bytes() for lib in libraries}
+
+
+def _busybox():
+    return {
+        **{name: 0o755 for name in ("bin", "etc", "root", "var")},
+        **{f"bin/{name}": "busybox" for name in lab.run("/bin/busybox", "--list").split()},
+        "bin/busybox": Path("/bin/busybox").read_bytes(),
+        "etc/passwd": b"root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n",
+        "etc/group": b"root:x:0:\nnobody:x:65534:\n",
+        "tmp": 0o1777,
+    }
+
+
+def _digest(content):
+    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+
+
+def _call(method, url, **options):
+    with requests.Session() as session:
+        session.trust_env = False
+        response = session.request(method, url, timeout=60, **options)
+    response.raise_for_status()
+    return response
+
+
+def push(name, files=None, **config):
+    """Pushes busybox plus `files` as `name:tag` and returns that. Keywords set Cmd, User and so on."""
+    repository, tag = name.split(":")
+    base = f"http://{REGISTRY}/v2/{repository if '/' in repository else 'library/' + repository}"
+
+    def blob(kind, content):
+        location = _call("POST", f"{base}/blobs/uploads/").headers["Location"]
+        _call("PUT", location, params={"digest": _digest(content)}, data=content)
+        return {"mediaType": f"{OCI}.{kind}", "digest": _digest(content), "size": len(content)}
+
+    layers = [layer(part) for part in (_busybox(), files) if part]
+    description = {
+        "architecture": lab.run("dpkg", "--print-architecture").strip(),
+        "os": "linux",
+        "config": {"Env": ["PATH=/usr/bin:/bin"], "Cmd": ["sh"], **config},
+        "rootfs": {"type": "layers", "diff_ids": [_digest(part) for part in layers]},
+    }
+    manifest = {
+        "schemaVersion": 2,
+        "mediaType": f"{OCI}.manifest.v1+json",
+        "config": blob("config.v1+json", json.dumps(description).encode()),
+        "layers": [blob("layer.v1.tar+gzip", gzip.compress(part, 1, mtime=0)) for part in layers],
+    }
+    _call("PUT", f"{base}/manifests/{tag}", json=manifest, headers={"Content-Type": manifest["mediaType"]})
+    return name
+
+
+def _prepare():
+    """Points the nodes at the registry and pushes the images that all tests may use."""
+    for machine in lab.ADDRESSES:
+        for host in ("docker.io", REGISTRY):
+            directory = lab.data(machine) / "agent/certs.d" / host
+            directory.mkdir(parents=True, exist_ok=True)
+            url = f"http://{REGISTRY}"
+            (directory / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
+    eventually(lambda: _call("GET", f"http://{REGISTRY}/v2/"))
+    serve = "trap 'exit 0' TERM; hostname >/tmp/index.html; httpd -f -p ${PORT:-80} -h /tmp & wait"
+    for version in "12":
+        push(f"busybox:{version}", Labels={"version": version})
+        push(f"web:{version}", {"tmp": 0o1777, "tmp/version": version.encode()}, Cmd=["sh", "-c", serve])
+
+
+if __name__ == "__main__":
+    _prepare()

@@ -1,0 +1,55 @@
+"""The machines of the lab that the tests run in, and private clusters beside it."""
+
+import contextlib
+import os
+import subprocess
+import tempfile
+from pathlib import Path
+
+from .api import Api
+from .wait import TIMEOUT, eventually
+
+ROOT = Path(__file__).resolve().parents[3]
+MASTER = "m-k8s"
+WORKERS = ["w1-k8s", "w2-k8s"]
+# The tests run in the master's network namespace.
+ADDRESSES = {MASTER: "192.168.1.10", "w1-k8s": "192.168.1.101", "w2-k8s": "192.168.1.102"}
+
+
+def data(machine):
+    """A machine's data directory."""
+    return Path(os.environ["KIJABI_LAB_DATA"], os.environ["KIJABI_LAB"], machine, "data")
+
+
+def run(*command):
+    """Runs a command that must succeed and returns its standard output."""
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def control(*arguments):
+    """Runs `scripts/lab.sh`: halt, start, cut, mend."""
+    return run(ROOT / "scripts/lab.sh", *arguments)
+
+
+def on(machine, script):
+    """Runs a shell script in a machine's network namespace; "lan" is a host outside the cluster."""
+    return run("nsenter", f"--net=/run/netns/{os.environ['KIJABI_LAB']}-{machine}", "sh", "-c", script)
+
+
+@contextlib.contextmanager
+def hollow_cluster(nodes, *flags):
+    """Runs `kijabi up` with simulated nodes and yields its administrator's client."""
+    with tempfile.TemporaryDirectory(prefix="kj-") as directory:
+        command = ["kijabi", "--log=warn", "up", f"--data-dir={directory}", f"--hollow={nodes}"]
+        process = subprocess.Popen([*command, "--secure-port=0", "--kubelet-port=0", *flags])
+        try:
+            api = eventually(lambda: Api(f"{directory}/admin.conf"))
+            eventually(lambda: api.request("GET", "/readyz"))
+            eventually(lambda: sum(not node["spec"].get("taints") for node in api.nodes.list()) == nodes)
+            api.serviceaccounts.wait("default")
+            yield api
+        finally:
+            process.kill()
+            process.wait()

@@ -1,0 +1,44 @@
+"""Counts the conformance tests that passing tests cover: `report.py RESULTS CONFORMANCE_YAML`."""
+
+import collections
+import json
+import re
+import sys
+from pathlib import Path
+
+import yaml
+
+
+def _plain(name):
+    return " ".join(re.sub(r"\[[^]]*\]", " ", name).split())
+
+
+def main(results, listing):
+    codenames = {test["codename"]: _plain(test["codename"]) for test in yaml.safe_load(listing.read_text())}
+    passed, unknown = {}, set()
+    for result in map(json.loads, results.read_text().splitlines()):
+        for name in result["names"]:
+            part = _plain(name)
+            candidates = (
+                [code for code, plain in codenames.items() if matches(plain, part)]
+                for matches in (str.__eq__, str.endswith, str.__contains__)
+            )
+            found = next(filter(None, candidates), [])
+            if len(found) == 1:
+                passed[found[0]] = passed.get(found[0], True) and result["passed"]
+            else:
+                unknown.add(f"{name!r} names {len(found)} conformance tests, not one")
+    groups = collections.defaultdict(list)
+    for code in codenames:
+        groups[code.split()[0]].append(code)
+    for group, codes in groups.items():
+        missing = [code for code in codes if not passed.get(code)]
+        print(f"{group} {len(codes) - len(missing)} of {len(codes)}")
+        if len(missing) < len(codes) / 4:
+            print(*(f"    not shown: {codenames[code]}\n" for code in missing), sep="", end="")
+    print(f"conformance tests covered by a passing test: {sum(passed.values())} of {len(codenames)}")
+    return "\n".join(sorted(unknown)) or None
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(Path, sys.argv[1:])))

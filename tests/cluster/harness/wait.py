@@ -1,0 +1,24 @@
+"""Polling with a deadline."""
+
+import time
+
+TIMEOUT = 120
+
+
+def eventually(check, what=None, timeout=TIMEOUT):
+    """Calls `check` until it returns a true value, and returns that value.
+
+    A failed assertion, an API error, a missing key and a connection error count as "not yet".
+    """
+    deadline = time.monotonic() + timeout
+    interval = 0.05
+    while True:
+        try:
+            if last := check():
+                return last
+        except (AssertionError, LookupError, OSError) as error:
+            last = error
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out waiting for {what or check.__qualname__}: {last!r}")
+        time.sleep(interval)
+        interval = min(interval * 1.5, 0.5)
