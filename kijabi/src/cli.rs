@@ -259,6 +259,10 @@ pub(crate) struct ControllerManager {
     /// How to reach the API server, and as whom.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
+    /// Run each controller as its own service account in kube-system.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) use_service_account_credentials: bool,
     /// The cluster's CA certificate, published in each namespace.
     #[arg(long)]
     pub(crate) root_ca_file: PathBuf,

@@ -70,22 +70,36 @@ where
     result
 }
 
-/// A client of the API server from the text of a kubeconfig.
-pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
-    let parsed = Kubeconfig::from_yaml(kubeconfig).context("the kubeconfig cannot be read")?;
-    let config = kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
-        .await
-        .context("the kubeconfig cannot be used")?;
-    Client::try_from(config).context("the kubeconfig cannot be used")
-}
-
-/// The same, by another address than the kubeconfig's.
-pub(crate) async fn client_via(kubeconfig: &str, server: SocketAddr) -> anyhow::Result<Client> {
+/// Client settings from the text of a kubeconfig; `server` replaces the address in it.
+async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<kube::Config> {
     let parsed = Kubeconfig::from_yaml(kubeconfig).context("the kubeconfig cannot be read")?;
     let mut config = kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
         .await
         .context("the kubeconfig cannot be used")?;
-    config.cluster_url = format!("https://{server}").parse().context("an address is a URL")?;
+    if let Some(server) = server {
+        config.cluster_url = format!("https://{server}").parse().context("an address is a URL")?;
+    }
+    Ok(config)
+}
+
+/// A client of the API server from the text of a kubeconfig.
+pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
+    Client::try_from(config(kubeconfig, None).await?).context("the kubeconfig cannot be used")
+}
+
+/// The same, by another address than the kubeconfig's.
+pub(crate) async fn client_via(kubeconfig: &str, server: SocketAddr) -> anyhow::Result<Client> {
+    let config = config(kubeconfig, Some(server)).await?;
+    Client::try_from(config).context("the kubeconfig cannot be used")
+}
+
+/// A client that trusts the kubeconfig's server but presents none of its credentials.
+pub(crate) async fn anonymous_client(
+    kubeconfig: &str,
+    server: Option<SocketAddr>,
+) -> anyhow::Result<Client> {
+    let mut config = config(kubeconfig, server).await?;
+    config.auth_info = kube::config::AuthInfo::default();
     Client::try_from(config).context("the kubeconfig cannot be used")
 }
 

@@ -175,9 +175,10 @@ async fn start_clients(
     let stop = shutdown.clone();
     role(roles, "the scheduler", async move { Ok(kijabi_scheduler::run(options, stop).await?) });
 
-    let user = "system:kube-controller-manager";
+    let kubeconfig = pki.component_kubeconfig("system:kube-controller-manager", None)?;
     let options = kijabi_controllers::Options {
-        client: component::client(&pki.component_kubeconfig(user, None)?).await?,
+        client: component::client(&kubeconfig).await?,
+        anonymous_client: Some(component::anonymous_client(&kubeconfig, None).await?),
         root_ca_pem: pki.ca_pem().to_owned(),
         cluster_cidr: args.cluster_cidr.clone(),
         cluster_signing: Some(cluster_signing(data)),

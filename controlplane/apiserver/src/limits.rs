@@ -94,3 +94,5 @@ pub const HTML_TAG_BYTES_MAX: usize = 8 * 1024;
 pub const NODES_ASKED_MAX: usize = 64;
 /// Largest answer of a node about what it uses.
 pub const SUMMARY_BYTES_MAX: usize = 16 << 20;
+/// Service account tokens whose verified claims are cached.
+pub const VERIFIED_TOKENS_MAX: usize = 1_024;

@@ -25,6 +25,7 @@ mod ephemeral;
 mod expectations;
 mod gc;
 mod history;
+mod identity;
 mod job;
 mod limits;
 mod loadbalancer;
@@ -59,7 +60,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
-use kijabi_base::tasks::Shutdown;
+use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::election::Election;
 use kijabi_client::events::{EventApi, Recorder};
 use parking_lot::Mutex;
@@ -67,6 +68,7 @@ use tokio::task::JoinHandle;
 
 use self::caches::{Caches, Inputs};
 pub use self::csrsigning::ClusterSigning;
+use self::identity::Identities;
 
 /// How long a node may be silent unless somebody wants it otherwise.
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
@@ -74,8 +76,11 @@ pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 /// What the controllers need to run.
 #[derive(Clone)]
 pub struct Options {
-    /// The client to reach the API with.
+    /// The controller manager's own client: for leader election, shared caches and token requests.
     pub client: kube::Client,
+    /// A client of the same server without credentials, over which each controller sends the token of
+    /// its own service account. With `None`, all controllers use `client`.
+    pub anonymous_client: Option<kube::Client>,
     /// The cluster's CA certificate, given to every namespace as `kube-root-ca.crt`.
     pub root_ca_pem: String,
     /// The range pods' addresses come from, such as `172.16.0.0/16`; each node gets a /24 of it.
@@ -114,16 +119,24 @@ pub enum Error {
 }
 
 /// What every controller is started with.
+#[derive(Clone)]
 struct Context {
     client: kube::Client,
-    caches: Caches,
+    identities: Arc<Identities>,
+    caches: Arc<Caches>,
     term: Shutdown,
     identity: String,
     /// The controllers' work, which ends with the term.
-    workers: Mutex<Vec<JoinHandle<()>>>,
+    workers: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Context {
+    /// The context of a controller that acts as the service account `name`. Its rights are those of
+    /// `system:controller:NAME` in the API server's `authz/defaults/controllers.txt`.
+    fn account(&self, name: &'static str) -> Self {
+        Self { client: self.identities.client(name), ..self.clone() }
+    }
+
     /// The caches for one more controller.
     fn inputs(&self) -> Inputs<'_> {
         Inputs::new(&self.caches)
@@ -159,51 +172,59 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
 
 /// One term of leadership: fresh caches, all controllers, until it ends. Then nothing here writes.
 async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown) {
+    let identities =
+        Arc::new(Identities::new(options.client.clone(), options.anonymous_client.clone()));
     let context = Context {
         client: options.client.clone(),
-        caches: Caches::default(),
+        identities: identities.clone(),
+        caches: Arc::default(),
         term: term.clone(),
         identity: options.identity.clone(),
-        workers: Mutex::default(),
+        workers: Arc::default(),
     };
     // Subscribed before the watches start, so that no change is missed.
-    serviceaccount::start(&context);
-    rootca::start(&context, &options.root_ca_pem);
+    serviceaccount::start(&context.account("service-account-controller"));
+    rootca::start(&context.account("root-ca-cert-publisher"), &options.root_ca_pem);
     accounttoken::start(&context, &options.root_ca_pem);
-    nodeipam::start(&context, range);
-    nodelifecycle::start(&context, options.node_monitor_grace_period);
-    tainteviction::start(&context);
-    deployment::start(&context);
-    replicaset::start::<ReplicaSet>(&context);
-    replicaset::start::<ReplicationController>(&context);
-    daemonset::start(&context);
-    statefulset::start(&context);
-    job::start(&context);
-    cronjob::start(&context);
-    disruption::start(&context);
-    podautoscaler::start(&context);
-    endpoints::start(&context);
-    endpointslice::start(&context);
-    endpointslicemirroring::start(&context);
-    loadbalancer::start(&context);
-    namespace::start(&context);
-    podgc::start(&context);
-    persistentvolume::start(&context);
-    localpath::start(&context);
-    ephemeral::start(&context);
-    attachdetach::start(&context);
-    tokencleaner::start(&context);
-    bootstrapsigner::start(&context);
-    csrapproving::start(&context);
-    csrcleaner::start(&context);
+    nodeipam::start(&context.account("node-controller"), range);
+    nodelifecycle::start(&context.account("node-controller"), options.node_monitor_grace_period);
+    tainteviction::start(&context.account("node-controller"));
+    deployment::start(&context.account("deployment-controller"));
+    replicaset::start::<ReplicaSet>(&context.account("replicaset-controller"));
+    replicaset::start::<ReplicationController>(&context.account("replication-controller"));
+    daemonset::start(&context.account("daemon-set-controller"));
+    statefulset::start(&context.account("statefulset-controller"));
+    job::start(&context.account("job-controller"));
+    cronjob::start(&context.account("cronjob-controller"));
+    disruption::start(&context.account("disruption-controller"));
+    podautoscaler::start(&context.account("horizontal-pod-autoscaler"));
+    endpoints::start(&context.account("endpoint-controller"));
+    endpointslice::start(&context.account("endpointslice-controller"));
+    endpointslicemirroring::start(&context.account("endpointslicemirroring-controller"));
+    loadbalancer::start(&context.account("kijabi-load-balancer"));
+    namespace::start(&context.account("namespace-controller"));
+    podgc::start(&context.account("pod-garbage-collector"));
+    persistentvolume::start(&context.account("persistent-volume-binder"));
+    localpath::start(&context.account("kijabi-local-path"));
+    ephemeral::start(&context.account("ephemeral-volume-controller"));
+    attachdetach::start(&context.account("attachdetach-controller"));
+    tokencleaner::start(&context.account("token-cleaner"));
+    bootstrapsigner::start(&context.account("bootstrap-signer"));
+    csrapproving::start(&context.account("certificate-controller"));
+    csrcleaner::start(&context.account("certificate-controller"));
     if let Some(signing) = &options.cluster_signing {
-        csrsigning::start(&context, signing);
+        csrsigning::start(&context.account("certificate-controller"), signing);
     }
-    clusterroleaggregation::start(&context);
+    clusterroleaggregation::start(&context.account("clusterrole-aggregation-controller"));
     let census = Arc::new(gc::Census::default());
-    resourcequota::start(&context, &census);
-    gc::start(&context, census);
+    resourcequota::start(&context.account("resourcequota-controller"), &census);
+    gc::start(&context.account("generic-garbage-collector"), census);
     context.caches.watch(&context.client, &term);
+    tasks::spawn_until("controller-accounts", term.clone(), async move {
+        if let Err(error) = identities.create_accounts().await {
+            tracing::warn!(%error, "controllers' service accounts will be created on first use");
+        }
+    });
     term.wait().await;
     let workers = std::mem::take(&mut *context.workers.lock());
     // One that panicked has ended, too.

@@ -153,9 +153,10 @@ async fn start_control_plane_clients(
     let term = stop.clone();
     roles.start("the scheduler", async move { Ok(kijabi_scheduler::run(options, term).await?) });
 
-    let user = "system:kube-controller-manager";
+    let kubeconfig = pki.component_kubeconfig("system:kube-controller-manager", None)?;
     let options = kijabi_controllers::Options {
-        client: via(&pki.component_kubeconfig(user, None)?).await?,
+        client: via(&kubeconfig).await?,
+        anonymous_client: Some(component::anonymous_client(&kubeconfig, Some(address)).await?),
         root_ca_pem: pki.ca_pem().to_owned(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
         cluster_signing: Some(up::cluster_signing(data)),

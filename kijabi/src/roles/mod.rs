@@ -121,6 +121,8 @@ async fn controllers(
     shutdown: kijabi_base::tasks::Shutdown,
 ) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig).await?;
+    let kubeconfig = std::fs::read_to_string(&args.kubeconfig)?;
+    let anonymous = component::anonymous_client(&kubeconfig, None).await?;
     let root_ca_pem = std::fs::read_to_string(&args.root_ca_file)
         .with_context(|| format!("cannot read {}", args.root_ca_file.display()))?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
@@ -131,6 +133,7 @@ async fn controllers(
     });
     let options = kijabi_controllers::Options {
         client,
+        anonymous_client: args.use_service_account_credentials.then_some(anonymous),
         root_ca_pem,
         cluster_cidr: args.cluster_cidr,
         cluster_signing,

@@ -5,17 +5,20 @@
 //! token outlives its signature check: the account, and the pod it is bound to, must still be there
 //! with the same uid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use kijabi_base::clock;
 use kijabi_credentials::BootstrapToken;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::jwt::TokenKeys;
 use super::{bootstrap, legacy};
 use crate::admission::{ObjectAt, Objects};
+use crate::limits::VERIFIED_TOKENS_MAX;
 use crate::status::ApiError;
 use crate::user::{SERVICE_ACCOUNT_PREFIX, User};
 
@@ -65,6 +68,8 @@ pub struct Tokens {
     keys: Arc<TokenKeys>,
     issuers: Issuers,
     objects: Arc<dyn Objects>,
+    /// Claims of tokens whose signature has been verified, by the token's SHA-256.
+    verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
 }
 
 impl std::fmt::Debug for Tokens {
@@ -76,7 +81,7 @@ impl std::fmt::Debug for Tokens {
 impl Tokens {
     /// Tokens of `issuers`, signed with `keys`.
     pub fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
-        Self { keys, issuers, objects }
+        Self { keys, issuers, objects, verified: Mutex::default() }
     }
 
     /// Who issues tokens here.
@@ -139,7 +144,7 @@ impl Tokens {
             let user = bootstrap::user_of(&*self.objects, &presented, now).await?;
             return Ok(user.map(|user| (user, here)));
         }
-        let Some(claims) = self.keys.verify(token) else { return Ok(None) };
+        let Some(claims) = self.verify(token) else { return Ok(None) };
         if claims["iss"] == legacy::ISSUER {
             let here = here();
             let user = legacy::user_of(&*self.objects, token, &claims).await?;
@@ -195,6 +200,22 @@ impl Tokens {
             }
         }
         Ok(Some((User { extra, ..User::of_account(&namespace, &name, &uid) }, fitting)))
+    }
+
+    /// Verifying a signature costs as much as serving a request, so it is done once for a token.
+    /// Expiry and bound objects are still checked on every request.
+    fn verify(&self, token: &str) -> Option<Arc<Value>> {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        if let Some(claims) = self.verified.lock().get(&digest) {
+            return Some(claims.clone());
+        }
+        let claims = Arc::new(self.keys.verify(token)?);
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_TOKENS_MAX {
+            verified.clear();
+        }
+        verified.insert(digest, claims.clone());
+        Some(claims)
     }
 
     fn is_timely(&self, claims: &Value) -> bool {
@@ -256,11 +277,7 @@ mod tests {
         assert_eq!(user.name, "system:serviceaccount:g:a");
         assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:g"]);
 
-        let reborn = Tokens {
-            objects: Arc::new(Fixture::new(vec![account("u2")])),
-            keys: tokens.keys.clone(),
-            issuers: tokens.issuers.clone(),
-        };
+        let reborn = Tokens { objects: Arc::new(Fixture::new(vec![account("u2")])), ..tokens };
         assert_eq!(reborn.authenticate(&token).await.unwrap(), None);
     }
 

@@ -6,8 +6,6 @@
 
 use serde_json::{Map, Value, json};
 
-use super::rule::{Rule, missing};
-
 /// The group of roles and bindings.
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 /// Says `false` on an object that is to stay as it is.
@@ -17,12 +15,11 @@ const ROLES: [&str; 2] =
     [include_str!("defaults/roles.txt"), include_str!("defaults/controllers.txt")];
 const BINDINGS: &str = include_str!("defaults/bindings.txt");
 const CONTROLLER: &str = "system:controller:";
-const ALL_CONTROLLERS: &str = "kijabi:controllers";
 
 /// The roles, then the bindings.
+// Differs from Kubernetes: kubeadm's objects and those named `kijabi` are part of the policy.
 pub(crate) fn objects() -> Vec<Value> {
     let mut all = roles();
-    all.push(all_controllers(&all));
     let controllers: Vec<Value> = all.iter().filter_map(binding_of_controller).collect();
     all.extend(lines(BINDINGS).map(binding));
     all.extend(controllers);
@@ -82,24 +79,6 @@ fn policy_rule(line: &str) -> Value {
         rule["resourceNames"] = json!(names);
     }
     rule
-}
-
-// Differs from Kubernetes: the controllers act as one user that holds the union of the roles which
-// each controller's own service account has.
-fn all_controllers(roles: &[Value]) -> Value {
-    let of_controller = |role: &&Value| name(role).starts_with(CONTROLLER);
-    let mut rules: Vec<Rule> = roles.iter().filter(of_controller).flat_map(Rule::all_of).collect();
-    // The widest first, so that what they cover is left out.
-    rules.sort_by_key(|rule| !rule.is_about_everything());
-    let mut union: Vec<Rule> = Vec::new();
-    for rule in rules {
-        if missing(&union, std::slice::from_ref(&rule)).is_ok_and(|lacking| !lacking.is_empty()) {
-            union.push(rule);
-        }
-    }
-    let mut role = object("ClusterRole", ALL_CONTROLLERS);
-    role["rules"] = union.iter().map(Rule::to_value).collect();
-    role
 }
 
 fn binding(line: &str) -> Value {
@@ -182,16 +161,6 @@ mod tests {
             let wanted =
                 key(role["kind"].as_str().unwrap(), namespace, role["name"].as_str().unwrap());
             assert!(there.contains(&wanted), "{wanted}");
-        }
-    }
-
-    #[test]
-    fn the_controllers_together_have_what_each_has() {
-        let all = objects();
-        let together = all.iter().find(|object| name(object) == ALL_CONTROLLERS).unwrap();
-        let together = Rule::all_of(together);
-        for role in all.iter().filter(|object| name(object).starts_with(CONTROLLER)) {
-            assert_eq!(missing(&together, &Rule::all_of(role)), Ok(Vec::new()), "{role}");
         }
     }
 }

@@ -284,11 +284,17 @@ mod tests {
         table(
             &user("system:kube-controller-manager", &[]),
             &[
-                ("POST", "/api/v1/namespaces/g/pods", true),
+                ("POST", "/api/v1/namespaces/g/pods", false),
                 ("GET", "/apis/apps/v1/deployments?watch=1", true),
-                ("PUT", "/api/v1/namespaces/g/finalize", true),
-                ("DELETE", "/api/v1/namespaces/g/configmaps", true),
-                ("POST", "/api/v1/nodes", false),
+                ("POST", "/api/v1/namespaces/kube-system/serviceaccounts/a/token", true),
+            ],
+        )
+        .await;
+        table(
+            &user("system:serviceaccount:kube-system:replicaset-controller", &[]),
+            &[
+                ("POST", "/api/v1/namespaces/g/pods", true),
+                ("GET", "/api/v1/namespaces/g/secrets/s", false),
             ],
         )
         .await;

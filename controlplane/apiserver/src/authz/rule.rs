@@ -120,10 +120,6 @@ impl Rule {
         shown
     }
 
-    pub(super) fn is_about_everything(&self) -> bool {
-        [&self.groups, &self.resources].into_iter().all(|list| has(list, "*"))
-    }
-
     pub(super) fn is_about_resources(&self) -> bool {
         !self.resources.is_empty()
     }

@@ -117,7 +117,8 @@ async fn nobody_becomes_an_administrator_by_a_certificate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_decision_needs_a_right_on_the_signer() {
     let cluster = Cluster::start(|_| {}).await;
-    let controllers = cluster.client("system:kube-controller-manager", None);
+    let controllers =
+        cluster.client("system:serviceaccount:kube-system:certificate-controller", None);
     for (signer, approve, sign) in [
         ("kubernetes.io/kube-apiserver-client-kubelet", true, true),
         ("kubernetes.io/kube-apiserver-client", false, true),

@@ -113,10 +113,11 @@ impl Deployments {
                 sets.patch(&set, &params, &Patch::Merge(patch)).await?;
             }
             Step::SetRevision(revision) => {
-                let annotations = json!({super::revision::REVISION: revision.to_string()});
-                let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-                latest.metadata =
-                    deployments.patch(&deployment_name, &params, &patch).await?.metadata;
+                // Through `/status`, so that the annotation does not raise the generation.
+                let annotations = latest.metadata.annotations.get_or_insert_default();
+                annotations.insert(super::revision::REVISION.to_owned(), revision.to_string());
+                let params = PostParams::default();
+                *latest = deployments.replace_status(&deployment_name, &params, latest).await?;
             }
             Step::Delete { set, uid } => {
                 let same = Preconditions { uid: Some(uid), resource_version: None };

@@ -51,7 +51,7 @@ pub(crate) fn start(context: &Context) {
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
     orphans::start(context);
-    ttl::start(context);
+    ttl::start(&context.account("ttl-after-finished-controller"));
 }
 
 impl PodOwner for Job {

@@ -91,7 +91,8 @@ pub(super) fn start(context: &Context) {
             to.add(Key::new(namespace, name));
         }
     });
-    let controller = ClaimProtection { client: context.client.clone(), claims, pods };
+    let client = context.account("pvc-protection-controller").client;
+    let controller = ClaimProtection { client, claims, pods };
     worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
 
     let caches = context.inputs();
@@ -104,7 +105,8 @@ pub(super) fn start(context: &Context) {
             to.add(Key::of(&**volume));
         }
     });
-    let controller = VolumeProtection { client: context.client.clone(), volumes };
+    let client = context.account("pv-protection-controller").client;
+    let controller = VolumeProtection { client, volumes };
     worker::spawn(context, caches, Arc::new(controller), queue, 1);
 
     let caches = context.inputs();
@@ -112,7 +114,7 @@ pub(super) fn start(context: &Context) {
     let classes = caches.of::<VolumeAttributesClass>();
     classes.feed(&queue);
     let controller = AttributesProtection {
-        client: context.client.clone(),
+        client: context.account("volumeattributesclass-protection-controller").client,
         classes,
         claims: caches.of::<PersistentVolumeClaim>(),
         volumes: caches.of::<PersistentVolume>(),

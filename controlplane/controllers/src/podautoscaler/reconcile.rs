@@ -15,10 +15,9 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, message_of};
 use kijabi_meta::selector::LabelSelector;
 use kube::Client;
-use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use kube::core::GroupVersionKind;
 use parking_lot::Mutex;
-use serde_json::json;
 
 use super::behavior::History;
 use super::measure::Source;
@@ -202,9 +201,12 @@ impl Autoscalers {
         let mut status = steps.status;
         let Some((replicas, why)) = steps.rescale else { return status };
         let target = &autoscaler.spec.scale_target_ref.name;
-        let change = Patch::Merge(json!({"spec": {"replicas": replicas}}));
-        let params = PatchParams::default();
-        match api.patch_scale(target, &params, &change).await {
+        let rescale = async {
+            let mut scale = api.get_scale(target).await?;
+            scale.spec.get_or_insert_default().replicas = Some(replicas);
+            api.replace_scale(target, &PostParams::default(), &scale).await
+        };
+        match rescale.await {
             Ok(_) => {
                 let message = format!("New size: {replicas}; reason: {why}");
                 let (kind, reason) = (EventType::Normal, "SuccessfulRescale");
