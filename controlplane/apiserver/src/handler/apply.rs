@@ -46,6 +46,7 @@ impl Handlers {
         if !super::meta(&object, "uid").is_empty() {
             return Err(call.not_found());
         }
+        self.authorize_create(call).await?;
         let created = self.insert(call, options, object).await?;
         call.output.object(StatusCode::CREATED, &call.kind, &created)
     }

@@ -17,6 +17,7 @@ use crate::body::RequestBody;
 use crate::exchange::Response;
 use crate::limits::GENERATE_NAME_TRIES;
 use crate::registry::Registry;
+use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::storage::{Cas, encode};
 
@@ -39,6 +40,13 @@ impl Handlers {
         managed::created(call, &options, &mut object);
         let stored = self.insert(call, &options, object).await?;
         call.output.object(StatusCode::CREATED, &call.kind, &stored)
+    }
+
+    /// A PUT or an apply that turns out to create the object needs the right to `create` as well.
+    pub(super) async fn authorize_create(&self, call: &Call) -> Result<(), ApiError> {
+        let Some(authorizer) = self.authorizer() else { return Ok(()) };
+        let info = RequestInfo { verb: "create", ..call.info.clone() };
+        authorizer.authorize(&call.user, &info).await
     }
 
     /// Admits, prepares, checks and stores a new object whose managed fields are set.

@@ -33,6 +33,7 @@ impl Handlers {
             return Err(call.not_found());
         }
         managed::created(call, &options, &mut object);
+        self.authorize_create(call).await?;
         let created = self.insert(call, &options, object).await?;
         call.output.object(StatusCode::CREATED, &call.kind, &created)
     }
