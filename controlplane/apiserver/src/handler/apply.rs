@@ -82,20 +82,10 @@ fn applied(
 }
 
 /// An apply that is refused, as Kubernetes says it.
-fn refused(error: ApplyError) -> ApiError {
+pub(super) fn refused(error: ApplyError) -> ApiError {
     match error {
         ApplyError::BadRequest(text) => ApiError::bad_request(text),
         ApplyError::Internal(text) => ApiError::generic(text),
         ApplyError::Conflict { message, causes } => ApiError::apply_conflict(&message, &causes),
     }
-}
-
-/// 415 for a place where configurations cannot be applied: what it takes instead.
-// Differs from Kubernetes: a Scale cannot be applied, only patched otherwise or replaced.
-pub(super) fn unsupported() -> ApiError {
-    ApiError::unsupported_media_type(&[
-        "application/json-patch+json",
-        "application/merge-patch+json",
-        "application/strategic-merge-patch+json",
-    ])
 }

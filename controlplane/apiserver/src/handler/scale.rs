@@ -4,19 +4,19 @@
 //! newcomer's trap: the Scale's version is its object's, so a stale Scale conflicts like any PUT.
 
 use http::StatusCode;
-use kijabi_meta::codec::Expected;
+use kijabi_meta::codec::{self, Expected};
 use kijabi_meta::custom::Scale;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
-use kijabi_meta::schema;
 use kijabi_meta::selector::LabelSelector;
+use kijabi_meta::{managed, schema};
 use serde_json::{Value, json};
 
 use super::change::{Change, Rules};
-use super::managed::Tracking;
+use super::managed::{self as tracking, Tracking};
 use super::options::WriteOptions;
 use super::patch::{Patch, PatchType};
-use super::{Call, Handlers, decode, meta};
+use super::{Call, Handlers, apply, decode, meta};
 use crate::body::{self, RequestBody};
 use crate::exchange::Response;
 use crate::status::ApiError;
@@ -55,7 +55,7 @@ impl Handlers {
     ) -> Result<Response, ApiError> {
         let kind = match PatchType::of(call)? {
             PatchType::Other(kind) => kind,
-            PatchType::Apply => return Err(super::apply::unsupported()),
+            PatchType::Apply => return self.apply_scale(call, body).await,
         };
         let options = WriteOptions::parse(&call.info.query, "PatchOptions", false)?;
         let patch = Patch { kind, body: body::read(body).await? };
@@ -67,6 +67,34 @@ impl Handlers {
             Ok(scale)
         };
         self.change_scale(call, &options, &mut wish).await
+    }
+
+    /// Applies a Scale as a configuration of its object that has nothing but the replicas, so that
+    /// it shares that field with, and conflicts with, the object's own managers.
+    async fn apply_scale(&self, call: &Call, body: RequestBody) -> Result<Response, ApiError> {
+        let options = &WriteOptions::parse(&call.info.query, "PatchOptions", true)?;
+        let config = configuration(call, &body::read(body).await?)?;
+        let mut wish = |old: &Value| {
+            let applied = tracking::with_write(call, options, |rules, write| {
+                managed::apply(rules, old, &config, call.kind.kind, write, options.force)
+            });
+            let applied = applied.map_err(apply::refused)?;
+            let mut new = old.clone();
+            for field in ["uid", "resourceVersion", "managedFields"] {
+                kijabi_meta::objectmeta::set(&mut new, field, applied["metadata"][field].clone());
+            }
+            set_replicas(&call.kind, &mut new, &scale_of(&call.kind, &applied))?;
+            Ok(new)
+        };
+        let change = Change {
+            call,
+            options,
+            rules: Rules::Object,
+            tracking: Tracking::None,
+            wish: &mut wish,
+        };
+        let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
+        Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.object)))
     }
 
     /// Carries the replicas of the wished Scale over to the object.
@@ -99,6 +127,34 @@ impl Handlers {
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
         Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.object)))
     }
+}
+
+/// Translates an applied Scale into an apply configuration of the scaled kind.
+fn configuration(call: &Call, body: &[u8]) -> Result<Value, ApiError> {
+    let (scale, _) = managed::read_patch(body).map_err(apply::refused)?;
+    let text = |field: &str| scale[field].as_str().unwrap_or_default();
+    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    if (api_version, kind) != ("autoscaling/v1", SCALE.kind) {
+        let why = format!("invalid object type: {api_version}, Kind={kind}");
+        return Err(ApiError::bad_request(why));
+    }
+    let target = schema::type_of_kind(SCALE.group, SCALE.version, SCALE.kind)
+        .ok_or_else(ApiError::unknown_resource)?;
+    codec::normal(scale.clone(), target).map_err(ApiError::bad_request)?;
+    if !meta(&scale, "name").is_empty() {
+        decode::match_name(call, &scale)?;
+    }
+    check(&call.name, &scale)?;
+    let mut config = json!({"apiVersion": call.kind.api_version(), "kind": call.kind.kind});
+    for field in ["uid", "resourceVersion"] {
+        if !meta(&scale, field).is_empty() {
+            config["metadata"][field] = meta(&scale, field).into();
+        }
+    }
+    if !scale["spec"]["replicas"].is_null() {
+        set_replicas(&call.kind, &mut config, &scale)?;
+    }
+    Ok(config)
 }
 
 /// Gives an object the replicas that a Scale has.
