@@ -11,7 +11,7 @@ use kijabi_meta::catalogue::Catalogue;
 use serde_json::json;
 
 use crate::aggregation::Aggregation;
-use crate::connect::Connections;
+use crate::connect::{Connections, websocket};
 use crate::discovery::Discovery;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response};
 use crate::health::Health;
@@ -76,7 +76,18 @@ impl Router {
         if Connections::answers(info) {
             return self.connections.answer(request).await;
         }
+        if info.verb == "watch" && websocket::is_asked(headers) {
+            return self.watch_over_websocket(request).await;
+        }
         self.resources.handle(request).await
+    }
+
+    async fn watch_over_websocket(&self, mut request: ApiRequest) -> Response {
+        let (headers, client) = (request.headers.clone(), request.upgrade.take());
+        let watch = self.resources.handle(request).await;
+        let Some(client) = client.filter(|_| watch.status().is_success()) else { return watch };
+        websocket::send_watch(&headers, client, watch, self.kinds.shutdown())
+            .unwrap_or_else(|error| exchange::error(&error))
     }
 
     /// Whether the resource and subresource of a request are served.

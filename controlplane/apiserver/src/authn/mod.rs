@@ -16,14 +16,17 @@ pub mod token;
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use kijabi_base::clock;
 
 pub use self::bearers::Bearers;
 use self::front_proxy::RequestHeaders;
 use self::oidc::file::Anonymous;
 pub use self::settings::{AuthenticationConfig, Oidc};
+use crate::connect::websocket;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::tls::PeerIdentity;
@@ -64,7 +67,7 @@ impl Authenticator {
             (peer, named) = (own, self.proxies.user(headers));
         }
         self.proxies.strip(headers);
-        let bearer = take_bearer(headers)?;
+        let bearer = take_bearer(headers)?.or(take_websocket_bearer(headers)?);
         if let Some(user) = named {
             return Ok(with_authenticated(user));
         }
@@ -120,6 +123,23 @@ fn take_bearer(headers: &mut HeaderMap) -> Result<Option<String>, ApiError> {
     let Some((scheme, token)) = value.trim().split_once(' ') else { return Ok(None) };
     let token = token.trim();
     Ok((scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.to_owned()))
+}
+
+/// The token of a browser, which cannot set headers on a WebSocket and offers it as a subprotocol.
+/// It is removed from the offer, so that it is neither echoed nor passed on to a node.
+fn take_websocket_bearer(headers: &mut HeaderMap) -> Result<Option<String>, ApiError> {
+    const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+    let (tokens, others): (Vec<&str>, Vec<&str>) =
+        websocket::offered(headers).into_iter().partition(|offer| offer.starts_with(PREFIX));
+    let encoded = match tokens[..] {
+        [] => return Ok(None),
+        [token] if !others.is_empty() => token.trim_start_matches(PREFIX),
+        _ => return Err(ApiError::unauthorized()),
+    };
+    let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|raw| String::from_utf8(raw).ok());
+    let others = others.join(",").parse().map_err(|_| ApiError::unauthorized())?;
+    headers.insert(SEC_WEBSOCKET_PROTOCOL, others);
+    token.map(Some).ok_or_else(ApiError::unauthorized)
 }
 
 #[cfg(test)]

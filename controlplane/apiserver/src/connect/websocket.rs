@@ -29,6 +29,8 @@ use crate::status::ApiError;
 const BYTES: &str = "binary.k8s.io";
 /// The same as text.
 const BASE64: &str = "base64.binary.k8s.io";
+/// The library's default of 128 KiB is too much for thousands of idle watches.
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 
 /// A client's connection, in messages.
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -40,7 +42,7 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
 }
 
 /// The subprotocols that a client offers, in its order; none if it does not ask for WebSocket.
-pub(super) fn offered(headers: &HeaderMap) -> Vec<&str> {
+pub(crate) fn offered(headers: &HeaderMap) -> Vec<&str> {
     if !is_asked(headers) {
         return Vec::new();
     }
@@ -74,6 +76,7 @@ pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Response, Ap
 pub(super) async fn open(client: OnUpgrade) -> Option<Socket> {
     let connection = TokioIo::new(client.await.ok()?);
     let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     Some(WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await)
@@ -146,28 +149,63 @@ pub(crate) fn send(
     let protocol = known.copied().unwrap_or_default();
     let response = accept(headers, protocol)?;
     let is_text = protocol == BASE64;
-    tasks::spawn_until("websocket-answer", shutdown.clone(), async move {
-        let Some(socket) = open(client).await else { return };
-        let (mut to_client, mut from_client) = socket.split();
-        let mut pieces = BodyDataStream::new(answer.into_body());
-        let telling = async {
-            while let Some(Ok(piece)) = pieces.next().await {
-                let message = if is_text {
-                    Message::text(STANDARD.encode(&piece))
-                } else {
-                    Message::Binary(piece)
-                };
+    let messages = move |piece: Bytes| {
+        vec![if is_text { Message::text(STANDARD.encode(&piece)) } else { Message::Binary(piece) }]
+    };
+    tasks::spawn_until("websocket-answer", shutdown.clone(), relay(client, answer, messages));
+    Ok(response)
+}
+
+/// Sends a watch with one event a message: text for JSON, binary for protobuf. Browsers and the
+/// fabric8 Java client watch this way.
+pub(crate) fn send_watch(
+    headers: &HeaderMap,
+    client: OnUpgrade,
+    watch: Response,
+    shutdown: &Shutdown,
+) -> Result<Response, ApiError> {
+    // The subprotocol has no meaning, but a browser insists that one of those it offered is chosen.
+    let response = accept(headers, offered(headers).first().copied().unwrap_or_default())?;
+    let content_type = watch.headers().get(header::CONTENT_TYPE);
+    let is_json = content_type.is_some_and(|value| value == "application/json");
+    let messages = if is_json { json_events } else { protobuf_events };
+    tasks::spawn_until("websocket-watch", shutdown.clone(), relay(client, watch, messages));
+    Ok(response)
+}
+
+/// A piece of a watch's body always holds whole events.
+fn json_events(piece: Bytes) -> Vec<Message> {
+    String::from_utf8_lossy(&piece).split_inclusive('\n').map(Message::text).collect()
+}
+
+fn protobuf_events(piece: Bytes) -> Vec<Message> {
+    let (mut rest, mut events) = (&piece[..], Vec::new());
+    while let Some((length, after)) = rest.split_first_chunk::<4>()
+        && let Some((event, after)) = after.split_at_checked(u32::from_be_bytes(*length) as usize)
+    {
+        events.push(Message::Binary(piece.slice_ref(event)));
+        rest = after;
+    }
+    events
+}
+
+async fn relay(client: OnUpgrade, answer: Response, messages: impl Fn(Bytes) -> Vec<Message>) {
+    let Some(socket) = open(client).await else { return };
+    let (mut to_client, mut from_client) = socket.split();
+    let mut pieces = BodyDataStream::new(answer.into_body());
+    let telling = async {
+        while let Some(Ok(piece)) = pieces.next().await {
+            for message in messages(piece) {
                 if to_client.send(message).await.is_err() {
                     return;
                 }
             }
-        };
-        tokio::select! {
-            // A client may go while there is nothing to tell it.
-            () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
-            () = telling => {}
         }
-        close(&mut to_client, from_client).await;
-    });
-    Ok(response)
+    };
+    tokio::select! {
+        // A client may go while there is nothing to tell it.
+        () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
+        () = telling => {}
+    }
+    close(&mut to_client, from_client).await;
 }
