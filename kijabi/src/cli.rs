@@ -209,8 +209,13 @@ pub(crate) struct ContainerImage {
 
 #[derive(Args, Debug)]
 pub(crate) struct Apiserver {
-    /// etcd endpoints, separated by commas: http://host:port or unix:///path.
-    #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379")]
+    /// etcd endpoints, separated by commas: http(s)://host:port or unix:///path.
+    #[arg(
+        long,
+        visible_alias = "store-servers",
+        value_delimiter = ',',
+        default_value = "http://127.0.0.1:2379"
+    )]
     pub(crate) etcd_servers: Vec<String>,
     /// Folder of certificates and keys; made at the first start.
     #[arg(long, default_value = "pki")]

@@ -204,15 +204,7 @@ struct Backend {
 impl Backend {
     fn new(config: &Config, pki: &Pki, shutdown: &Shutdown) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
-        let file = config.encryption_provider_config.as_deref();
-        let encryption = file.map(Encryption::read).transpose()?;
-        if let Some(encryption) =
-            encryption.clone().filter(|_| config.encryption_provider_config_reloads)
-        {
-            tasks::spawn("encryption", encryption.follow(shutdown.child()));
-        }
-        let client = Client::connect(&config.etcd_endpoints)?.encrypted(encryption);
-        let registry = Registry::new(client, shutdown.child())?;
+        let registry = Registry::new(store_client(config, shutdown)?, shutdown.child())?;
         let policy = Policy::new(view::KINDS.len());
         for plural in view::KINDS {
             registry.keep(defaults::GROUP, plural, policy.view_of(plural));
@@ -267,6 +259,19 @@ impl Backend {
             ranges,
         })
     }
+}
+
+fn store_client(config: &Config, shutdown: &Shutdown) -> Result<Client, StartError> {
+    let file = config.encryption_provider_config.as_deref();
+    let encryption = file.map(Encryption::read).transpose()?;
+    if let Some(encryption) =
+        encryption.clone().filter(|_| config.encryption_provider_config_reloads)
+    {
+        tasks::spawn("encryption", encryption.follow(shutdown.child()));
+    }
+    let client =
+        Client::connect_with(&config.etcd_endpoints, &config.etcd_tls, &config.etcd_overrides)?;
+    Ok(client.encrypted(encryption))
 }
 
 fn read(path: &Path) -> Result<String, PkiError> {

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use crate::audit::AuditConfig;
 use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
+use crate::storage::{StoreOverride, StoreTls};
 
 /// The settings of one API server.
 #[derive(Clone, Debug)]
@@ -21,6 +22,10 @@ pub struct Config {
     pub advertise_address: Option<IpAddr>,
     /// The store, such as `http://127.0.0.1:2379`.
     pub etcd_endpoints: Vec<String>,
+    /// Resources that are kept in other stores.
+    pub etcd_overrides: Vec<StoreOverride>,
+    /// TLS files for all stores.
+    pub etcd_tls: StoreTls,
     /// The folder of certificates and keys; created at the first start.
     pub pki_dir: PathBuf,
     /// The addresses of services.
@@ -68,6 +73,8 @@ impl Default for Config {
             listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 6443)),
             advertise_address: None,
             etcd_endpoints: vec!["http://127.0.0.1:2379".into()],
+            etcd_overrides: Vec::new(),
+            etcd_tls: StoreTls::default(),
             pki_dir: PathBuf::from("/etc/kubernetes/pki"),
             service_cidr: Ipv4Cidr { address: Ipv4Addr::new(10, 96, 0, 0), prefix: 16 },
             node_ports: (30_000, 32_767),

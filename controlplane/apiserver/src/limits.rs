@@ -19,7 +19,7 @@ pub const STORE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request to the store is sent when it is known not to have arrived, or only reads.
 pub const STORE_TRIES_MAX: u32 = 5;
 /// How long connecting to the store may take.
-pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests waiting to be sent on one watch stream to the store.
 pub const WATCH_REQUEST_QUEUE_MAX: usize = 16;
 /// Events that a cache keeps for watches that start in the past.

@@ -58,7 +58,8 @@ impl Registry {
         let mut caches = BTreeMap::new();
         for kind in KINDS.iter().filter(|kind| is_stored(kind) && kind.is_storage_form()) {
             let progress = Arc::clone(&asks_progress);
-            let cache = WatchCache::new(kind.into(), client.clone(), progress)?;
+            let cache =
+                WatchCache::new(kind.into(), client.for_resource(kind.storage_prefix), progress)?;
             let running = Running { cache, stop: shutdown.child(), identity: None };
             caches.insert(kind.storage_prefix, running);
         }
@@ -94,8 +95,9 @@ impl Registry {
                 tasks::spawn("watch-cache", cache.run(stop));
             }
         });
-        let compactor = crate::storage::run_compactor(self.client.clone(), self.shutdown.clone());
-        tasks::spawn("compactor", compactor);
+        for store in self.client.stores() {
+            tasks::spawn("compactor", crate::storage::run_compactor(store, self.shutdown.clone()));
+        }
     }
 
     /// The resources whose cache is not filled yet; empty when the server is ready.
@@ -214,7 +216,7 @@ impl Registry {
         if kind.storage_prefix != "events" {
             return Ok(0);
         }
-        Ok(self.leases.lease(&self.client).await?)
+        Ok(self.leases.lease(&self.client.for_resource(kind.storage_prefix)).await?)
     }
 
     /// The kind of a resource in some version, built in or custom.
@@ -248,14 +250,23 @@ fn is_stored(kind: &Kind) -> bool {
 
 /// Finds out whether the store answers progress requests rightly: etcd from 3.4.31 and 3.5.13 on.
 async fn probe_progress(client: Client, asks_progress: Arc<AtomicBool>) {
+    let mut is_reliable = true;
+    for store in client.stores() {
+        is_reliable &= progress_is_reliable(&version_of(&store).await);
+    }
+    asks_progress.store(is_reliable, Ordering::Relaxed);
+}
+
+/// Waits for the store. A wrong address or certificate shows here first, so it is logged.
+async fn version_of(store: &Client) -> String {
+    let mut failures = 0_u64;
     loop {
-        match client.version().await {
-            Ok(version) => {
-                asks_progress.store(progress_is_reliable(&version), Ordering::Relaxed);
-                return;
-            }
-            Err(error) => tracing::debug!(%error, "the store does not answer yet"),
+        match store.version().await {
+            Ok(version) => return version,
+            Err(error) if failures % 50 == 10 => tracing::warn!(%error, "waiting for the store"),
+            Err(_) => {}
         }
+        failures += 1;
         tokio::time::sleep(PROBE_PERIOD).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Flags of kube-apiserver about users, the audit log and encryption.
+//! Flags of kube-apiserver about users, admission, the audit log and storage.
 //!
 //! Owns: their names and how they become settings.
 
@@ -10,10 +10,11 @@ use kijabi_apiserver::Config;
 use kijabi_apiserver::audit::AuditConfig;
 use kijabi_apiserver::authn::front_proxy::RequestHeaders;
 use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
+use kijabi_apiserver::storage::{StoreOverride, StoreTls};
 
 /// How an API server knows users, and what it keeps of them.
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Users, audit log and encryption")]
+#[command(next_help_heading = "Users, admission, audit log and storage")]
 pub(crate) struct SecurityFlags {
     /// File with tokens, one a line: token,user,uid,"group1,group2".
     #[arg(long)]
@@ -27,6 +28,18 @@ pub(crate) struct SecurityFlags {
     proxies: ProxyFlags,
     #[command(flatten)]
     audit: AuditFlags,
+    /// Resources to keep in other stores, as group/resource#url;url, separated by commas.
+    #[arg(long, visible_alias = "store-servers-overrides", value_delimiter = ',')]
+    etcd_servers_overrides: Vec<StoreOverride>,
+    /// Certificate authority of stores that are reached by HTTPS; the system's if not given.
+    #[arg(long)]
+    etcd_cafile: Option<PathBuf>,
+    /// Client certificate for those stores.
+    #[arg(long, requires = "etcd_keyfile")]
+    etcd_certfile: Option<PathBuf>,
+    /// Its private key.
+    #[arg(long, requires = "etcd_certfile")]
+    etcd_keyfile: Option<PathBuf>,
     /// EncryptionConfiguration: which objects are encrypted in the store, and with which keys.
     #[arg(long)]
     encryption_provider_config: Option<PathBuf>,
@@ -174,6 +187,11 @@ impl SecurityFlags {
                 log_max_age_days: audit.audit_log_maxage,
                 log_max_backups: audit.audit_log_maxbackup,
                 log_max_megabytes: audit.audit_log_maxsize,
+            },
+            etcd_overrides: self.etcd_servers_overrides.clone(),
+            etcd_tls: StoreTls {
+                ca_file: self.etcd_cafile.clone(),
+                identity_files: self.etcd_certfile.clone().zip(self.etcd_keyfile.clone()),
             },
             encryption_provider_config: self.encryption_provider_config.clone(),
             encryption_provider_config_reloads: self.encryption_provider_config_automatic_reload,

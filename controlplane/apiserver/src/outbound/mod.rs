@@ -6,7 +6,7 @@
 
 mod connection;
 mod place;
-mod trust;
+pub(crate) mod trust;
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;

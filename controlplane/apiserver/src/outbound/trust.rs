@@ -23,17 +23,17 @@ use crate::pki::KeyCert;
 
 /// What a server must show, and what is shown to it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trust {
+pub(crate) struct Trust {
     /// The authorities whose certificates count, as PEM; the system's if there are none.
-    pub(super) authorities: Vec<u8>,
+    pub(crate) authorities: Vec<u8>,
     /// Whether any certificate will do.
-    pub(super) takes_any: bool,
+    pub(crate) takes_any: bool,
     /// The certificate that this server shows.
-    pub(super) identity: Option<KeyCert>,
+    pub(crate) identity: Option<KeyCert>,
 }
 
 /// What opens connections to a server.
-pub(super) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
+pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
     let text = |error: Error| error.to_string();
     let provider = Arc::new(ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;

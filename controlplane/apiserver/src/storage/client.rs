@@ -13,25 +13,24 @@ use kijabi_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     RangeResponse, RequestOp, StatusRequest, TxnRequest, TxnResponse, compare, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op, response_op,
-    watch_client::WatchClient,
 };
 use kijabi_proto::mvccpb::KeyValue;
-use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
+use super::key::is_of;
+use super::members::{Members, StoreOverride, StoreTls};
 use super::{Encryption, Key, KeyRange, Record, Revision, StoreError, encryption};
-use crate::limits::{
-    STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX,
-};
+use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX};
 
-const KEEPALIVE_PERIOD: Duration = Duration::from_secs(30);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 
 /// A client of the store. Cloning shares the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
-    channel: Channel,
+    pub(super) members: Arc<Members>,
+    /// The stores of resources that are kept apart, by storage prefix.
+    overrides: Arc<[(&'static str, Arc<Members>)]>,
     encryption: Option<Arc<Encryption>>,
 }
 
@@ -66,16 +65,40 @@ impl Client {
     /// Prepares connections to `endpoints` (`http://host:port` or `unix:///path`). They are made
     /// when first used; none has to answer now.
     pub fn connect(endpoints: &[String]) -> Result<Self, StoreError> {
-        let mut list = Vec::with_capacity(endpoints.len());
-        for endpoint in endpoints {
-            list.push(prepare(endpoint)?);
-        }
-        let channel = match list.as_slice() {
-            [] => return Err(StoreError::Other("no store endpoint is given".into())),
-            [one] => one.connect_lazy(),
-            _ => Channel::balance_list(list.into_iter()),
-        };
-        Ok(Self { channel, encryption: None })
+        Self::connect_with(endpoints, &StoreTls::default(), &[])
+    }
+
+    /// The same with `https://` endpoints, and with other stores for some resources.
+    pub fn connect_with(
+        endpoints: &[String],
+        tls: &StoreTls,
+        overrides: &[StoreOverride],
+    ) -> Result<Self, StoreError> {
+        let overrides = overrides
+            .iter()
+            .map(|one| Ok((one.storage_prefix, Members::new(&one.endpoints, tls)?)))
+            .collect::<Result<_, StoreError>>()?;
+        Ok(Self { members: Members::new(endpoints, tls)?, overrides, encryption: None })
+    }
+
+    /// A client of the store that holds a resource. Reads and writes find that store by their key;
+    /// watches, leases and compaction need this.
+    #[must_use]
+    pub fn for_resource(&self, storage_prefix: &str) -> Self {
+        let found = self.overrides.iter().find(|(prefix, _)| *prefix == storage_prefix);
+        let members = found.map_or(&self.members, |(_, members)| members).clone();
+        Self { members, ..self.clone() }
+    }
+
+    /// A client for each store, the main one first.
+    pub fn stores(&self) -> Vec<Self> {
+        let others = self.overrides.iter().map(|(prefix, _)| self.for_resource(prefix));
+        std::iter::once(self.clone()).chain(others).collect()
+    }
+
+    fn members_for(&self, key: &[u8]) -> &Members {
+        let found = self.overrides.iter().find(|(prefix, _)| is_of(key, prefix));
+        found.map_or(&*self.members, |(_, members)| members)
     }
 
     /// The same with objects encrypted.
@@ -152,13 +175,12 @@ impl Client {
     async fn range(&self, request: RangeRequest) -> Result<Page, StoreError> {
         let mut pause = RETRY_PAUSE_MIN;
         for tries_left in (0..STORE_TRIES_MAX).rev() {
-            match self.kv().range(timed(request.clone())).await {
+            match self.range_once(timed(request.clone())).await {
                 Ok(response) => {
-                    let response = response.into_inner();
                     self.learn(sealed(response.kvs.iter())).await?;
                     return Ok(self.page_of(response));
                 }
-                Err(status) if tries_left == 0 || status.code() != Code::Unavailable => {
+                Err(status) if tries_left == 0 || !is_unreachable(&status) => {
                     return Err(status.into());
                 }
                 // A read may be sent again, to another member if there is one.
@@ -257,8 +279,10 @@ impl Client {
         };
         let mut pause = RETRY_PAUSE_MIN;
         for tries_left in (0..STORE_TRIES_MAX).rev() {
-            match self.kv().txn(timed(request.clone())).await {
-                Ok(response) => return Ok(response.into_inner()),
+            let request = timed(request.clone());
+            let send = |channel| async move { kv(channel).txn(request).await };
+            match self.members_for(&key.bytes()).call(send).await {
+                Ok(response) => return Ok(response),
                 Err(status) if tries_left == 0 || !was_not_sent(&status) => {
                     return Err(status.into());
                 }
@@ -272,55 +296,56 @@ impl Client {
     /// Drops the history before `revision`.
     pub(crate) async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         let request = CompactionRequest { revision: revision.0, physical: false };
-        self.kv().compact(timed(request)).await?;
+        self.members
+            .call(|channel| async move { kv(channel).compact(timed(request)).await })
+            .await?;
         Ok(())
     }
 
     /// A new lease.
     pub(crate) async fn grant_lease(&self, ttl_seconds: i64) -> Result<i64, StoreError> {
-        let mut client = LeaseClient::new(self.channel.clone());
-        let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
-        Ok(client.lease_grant(timed(request)).await?.into_inner().id)
+        let request = timed(LeaseGrantRequest { ttl: ttl_seconds, id: 0 });
+        let send =
+            |channel: Channel| async move { LeaseClient::new(channel).lease_grant(request).await };
+        Ok(self.members.call(send).await?.id)
     }
 
     /// The store's version, such as `3.6.8`.
     pub async fn version(&self) -> Result<String, StoreError> {
-        let mut client = MaintenanceClient::new(self.channel.clone());
-        Ok(client.status(timed(StatusRequest {})).await?.into_inner().version)
+        let send = |channel: Channel| async move {
+            MaintenanceClient::new(channel).status(timed(StatusRequest {})).await
+        };
+        Ok(self.members.call(send).await?.version)
     }
 
-    /// Whether the store answers a linearizable read.
+    /// Whether every store answers a linearizable read.
     pub async fn check_health(&self) -> Result<(), StoreError> {
-        let request = RangeRequest { key: Bytes::from_static(b"/registry/health"), ..range() };
-        let mut request = tonic::Request::new(request);
-        request.set_timeout(Duration::from_secs(2));
-        self.kv().range(request).await?;
+        for store in self.stores() {
+            let request = RangeRequest { key: Bytes::from_static(b"/registry/health"), ..range() };
+            let mut request = tonic::Request::new(request);
+            request.set_timeout(Duration::from_secs(2));
+            store.range_once(request).await?;
+        }
         Ok(())
     }
 
-    pub(super) fn watch_client(&self) -> WatchClient<Channel> {
-        WatchClient::new(self.channel.clone()).max_decoding_message_size(STORE_RESPONSE_BYTES_MAX)
-    }
-
-    fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel.clone()).max_decoding_message_size(STORE_RESPONSE_BYTES_MAX)
+    async fn range_once(
+        &self,
+        request: tonic::Request<RangeRequest>,
+    ) -> Result<RangeResponse, Status> {
+        let members = self.members_for(&request.get_ref().key);
+        members.call(|channel| async move { kv(channel).range(request).await }).await
     }
 }
 
-fn prepare(endpoint: &str) -> Result<Endpoint, StoreError> {
-    let bad = |why: String| StoreError::Other(format!("store endpoint {endpoint:?}: {why}"));
-    if !endpoint.starts_with("http://") && !endpoint.starts_with("unix:") {
-        return Err(bad("must start with http:// or unix://".into()));
-    }
-    let prepared =
-        Endpoint::from_shared(endpoint.to_owned()).map_err(|error| bad(error.to_string()))?;
-    prepared
-        .connect_timeout(STORE_CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE_PERIOD)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .tcp_nodelay(true)
-        .user_agent("kijabi-apiserver")
-        .map_err(|error| bad(error.to_string()))
+fn kv(channel: Channel) -> KvClient<Channel> {
+    KvClient::new(channel).max_decoding_message_size(STORE_RESPONSE_BYTES_MAX)
+}
+
+/// Whether the member is unavailable, or its connection broke during the request.
+fn is_unreachable(status: &Status) -> bool {
+    status.code() == Code::Unavailable
+        || status.code() == Code::Unknown && std::error::Error::source(status).is_some()
 }
 
 /// Those that are encrypted, with their keys.

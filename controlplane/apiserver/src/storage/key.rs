@@ -10,6 +10,13 @@ use super::StoreError;
 
 const ROOT: &str = "/registry/";
 
+/// Whether `key` belongs to the resource with this storage prefix.
+pub(super) fn is_of(key: &[u8], prefix: &str) -> bool {
+    let rest =
+        key.strip_prefix(ROOT.as_bytes()).and_then(|key| key.strip_prefix(prefix.as_bytes()));
+    matches!(rest, Some([] | [b'/', ..]))
+}
+
 /// The key of one object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(Bytes);

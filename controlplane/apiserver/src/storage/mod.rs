@@ -10,6 +10,7 @@ mod encryption;
 mod error;
 mod key;
 mod lease;
+mod members;
 mod pages;
 mod record;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub use encryption::Encryption;
 pub use error::StoreError;
 pub use key::{Key, KeyRange};
 pub use lease::LeasePool;
+pub use members::{StoreOverride, StoreTls};
 pub use pages::Pages;
 pub use record::{Record, decode, encode};
 pub use watch::{Change, Feed, FeedItem};

@@ -6,16 +6,18 @@
 
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    watch_client::WatchClient, watch_request,
 };
 use kijabi_proto::mvccpb::{Event, event::EventType};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
 
 use super::client::sealed;
 use super::{Client, KeyRange, Record, Revision, StoreError};
-use crate::limits::WATCH_REQUEST_QUEUE_MAX;
+use crate::limits::{STORE_RESPONSE_BYTES_MAX, WATCH_REQUEST_QUEUE_MAX};
 
 /// One change of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +72,11 @@ impl Feed {
         let mut request = tonic::Request::new(ReceiverStream::new(queue));
         // Without a leader no event comes; better to fail and try another endpoint.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let responses = client.watch_client().watch(request).await?.into_inner();
+        let send = |channel: Channel| async move {
+            let watches = WatchClient::new(channel);
+            watches.max_decoding_message_size(STORE_RESPONSE_BYTES_MAX).watch(request).await
+        };
+        let responses = client.members.call(send).await?;
         Ok(Self { requests, responses, client: client.clone(), partial: Vec::new() })
     }
 
