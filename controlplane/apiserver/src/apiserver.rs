@@ -231,7 +231,8 @@ impl Backend {
         let admission = Chain::standard(&objects, &authorizer, &policies, pools);
         let issuers = config.issuers();
         let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
-        let tokens = Arc::new(Tokens::new(keys, issuers, objects.clone()));
+        let tokens = Tokens::new(keys, issuers, objects.clone());
+        let tokens = Arc::new(tokens.extending_expiration(config.extend_token_expiration));
         let settings = &config.authentication;
         let (bearers, anonymous) = settings.bearers(tokens, config.anonymous_auth, &objects)?;
         bearers.prepare(shutdown);

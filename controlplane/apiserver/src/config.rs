@@ -44,6 +44,8 @@ pub struct Config {
     pub service_account_signing_key_file: Option<PathBuf>,
     /// More public or private keys whose tokens are taken, besides those of `sa.key` and `sa.pub`.
     pub service_account_key_files: Vec<PathBuf>,
+    /// Whether the token injected into a pod stays valid beyond its hour.
+    pub extend_token_expiration: bool,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
     /// More names or addresses for the serving certificate.
@@ -83,6 +85,7 @@ impl Default for Config {
             api_audiences: Vec::new(),
             service_account_signing_key_file: None,
             service_account_key_files: Vec::new(),
+            extend_token_expiration: true,
             cluster_domain: "cluster.local".into(),
             extra_names: Vec::new(),
             hostname: "localhost".into(),

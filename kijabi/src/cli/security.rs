@@ -22,6 +22,10 @@ pub(crate) struct SecurityFlags {
     /// AuthenticationConfiguration: other issuers of tokens, and who may be anonymous.
     #[arg(long, conflicts_with = "oidc_issuer_url")]
     authentication_config: Option<PathBuf>,
+    /// Keep the token injected into a pod valid for up to a year, for clients that never reload it.
+    #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
+    service_account_extend_token_expiration: bool,
     #[command(flatten)]
     oidc: OidcFlags,
     #[command(flatten)]
@@ -181,6 +185,7 @@ impl SecurityFlags {
                     extra_prefix: proxies.requestheader_extra_headers_prefix.clone(),
                 },
             },
+            extend_token_expiration: self.service_account_extend_token_expiration,
             audit: AuditConfig {
                 policy_file: audit.audit_policy_file.clone(),
                 log_path: audit.audit_log_path.clone(),

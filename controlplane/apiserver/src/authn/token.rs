@@ -24,6 +24,9 @@ use crate::user::{SERVICE_ACCOUNT_PREFIX, User};
 
 /// How far the clocks of issuer and reader may differ.
 const LEEWAY_SECONDS: i64 = 10;
+/// The lifetime that the ServiceAccount admission plugin asks for, and what it is extended to.
+const INJECTED_SECONDS: i64 = 3_607;
+const EXTENDED_SECONDS: i64 = 365 * 24 * 3_600;
 const PRIVATE: &str = "kubernetes.io";
 
 /// What a token is issued for.
@@ -68,6 +71,7 @@ pub struct Tokens {
     keys: Arc<TokenKeys>,
     issuers: Issuers,
     objects: Arc<dyn Objects>,
+    extends_expiration: bool,
     /// Claims of tokens whose signature has been verified, by the token's SHA-256.
     verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
 }
@@ -81,7 +85,13 @@ impl std::fmt::Debug for Tokens {
 impl Tokens {
     /// Tokens of `issuers`, signed with `keys`.
     pub fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
-        Self { keys, issuers, objects, verified: Mutex::default() }
+        Self { keys, issuers, objects, extends_expiration: false, verified: Mutex::default() }
+    }
+
+    /// Whether the token injected into pods stays valid for a year, for as long as its pod exists,
+    /// because many clients read it only once (KEP-1205). Nodes still replace it within the hour.
+    pub fn extending_expiration(self, extends_expiration: bool) -> Self {
+        Self { extends_expiration, ..self }
     }
 
     /// Who issues tokens here.
@@ -106,9 +116,18 @@ impl Tokens {
                 private[what] = json!({"name": name, "uid": uid});
             }
         }
+        let mut valid_until = expires;
+        if self.extends_expiration
+            && pod.is_some()
+            && subject.seconds == INJECTED_SECONDS
+            && subject.audiences.iter().all(|audience| self.audiences().contains(audience))
+        {
+            private["warnafter"] = expires.into();
+            valid_until = now + EXTENDED_SECONDS;
+        }
         let claims = json!({
             "aud": subject.audiences,
-            "exp": expires,
+            "exp": valid_until,
             "iat": now,
             "iss": self.issuers.names.first(),
             "jti": uuid::Uuid::new_v4().to_string(),
