@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kijabi_base::tasks::{self, Shutdown};
 
-use crate::admission::{Allocator, Chain, Objects, Policies};
+use crate::admission::{Allocator, Chain, Objects};
 use crate::aggregation::{self, Aggregation, Remotes};
 use crate::allocate::{Ranges, Repair, Services};
 use crate::audit::Audit;
@@ -80,6 +80,9 @@ pub enum StartError {
     /// A configuration file cannot be used.
     #[error(transparent)]
     Configuration(#[from] BadConfiguration),
+    /// An admission plugin to enable or disable does not exist.
+    #[error("admission plugin {0:?} is unknown")]
+    AdmissionPlugin(String),
     /// The range of service addresses has no first address.
     #[error("service range {0} is too small")]
     ServiceRange(crate::config::Ipv4Cidr),
@@ -209,7 +212,7 @@ impl Backend {
         for plural in view::KINDS {
             registry.keep(defaults::GROUP, plural, policy.view_of(plural));
         }
-        let policies = Policies::default();
+        let policies = config.admission.policies()?;
         for (group, plural, view) in policies.views() {
             registry.keep(group, plural, view);
         }
@@ -228,7 +231,8 @@ impl Backend {
         let authorizer = Authorizer::new(objects.clone(), policy);
         let services = Services::new(registry.client().clone(), ranges.clone(), config.node_ports);
         let pools: Vec<Arc<dyn Allocator>> = vec![Arc::new(services.clone())];
-        let admission = Chain::standard(&objects, &authorizer, &policies, pools);
+        let admission = Chain::standard(&config.admission, &objects, &authorizer, &policies, pools)
+            .map_err(StartError::AdmissionPlugin)?;
         let issuers = config.issuers();
         let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
         let tokens = Tokens::new(keys, issuers, objects.clone());

@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
+use crate::admission::AdmissionConfig;
 use crate::audit::AuditConfig;
 use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
@@ -61,6 +62,8 @@ pub struct Config {
     pub mutating_in_flight_max: usize,
     /// How users are known, beside certificates and tokens of service accounts.
     pub authentication: AuthenticationConfig,
+    /// Which admission plugins run, and their configuration.
+    pub admission: AdmissionConfig,
     /// The audit log.
     pub audit: AuditConfig,
     /// Which objects are encrypted in the store, and with which keys: a file.
@@ -93,6 +96,7 @@ impl Default for Config {
             read_only_in_flight_max: 400,
             mutating_in_flight_max: 200,
             authentication: AuthenticationConfig::default(),
+            admission: AdmissionConfig::default(),
             audit: AuditConfig::default(),
             encryption_provider_config: None,
             encryption_provider_config_reloads: false,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use kijabi_apiserver::Config;
+use kijabi_apiserver::admission::AdmissionConfig;
 use kijabi_apiserver::audit::AuditConfig;
 use kijabi_apiserver::authn::front_proxy::RequestHeaders;
 use kijabi_apiserver::authn::{AuthenticationConfig, Oidc};
@@ -30,6 +31,15 @@ pub(crate) struct SecurityFlags {
     oidc: OidcFlags,
     #[command(flatten)]
     proxies: ProxyFlags,
+    /// AdmissionConfiguration: PodSecurity defaults, resources that need a quota, webhook credentials.
+    #[arg(long)]
+    admission_control_config_file: Option<PathBuf>,
+    /// Admission plugins to run besides the default ones: AlwaysPullImages, DenyServiceExternalIPs.
+    #[arg(long, value_delimiter = ',')]
+    enable_admission_plugins: Vec<String>,
+    /// Default admission plugins not to run, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    disable_admission_plugins: Vec<String>,
     #[command(flatten)]
     audit: AuditFlags,
     /// Resources to keep in other stores, as group/resource#url;url, separated by commas.
@@ -186,6 +196,11 @@ impl SecurityFlags {
                 },
             },
             extend_token_expiration: self.service_account_extend_token_expiration,
+            admission: AdmissionConfig {
+                config_file: self.admission_control_config_file.clone(),
+                enable: self.enable_admission_plugins.clone(),
+                disable: self.disable_admission_plugins.clone(),
+            },
             audit: AuditConfig {
                 policy_file: audit.audit_policy_file.clone(),
                 log_path: audit.audit_log_path.clone(),

@@ -15,6 +15,8 @@ mod limit_ranger;
 pub mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
+mod objects;
+mod optional;
 mod passes;
 mod pod_security;
 mod policy;
@@ -24,6 +26,7 @@ mod reserve;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+mod settings;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -34,20 +37,20 @@ mod webhook;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::policy::{MutatingPolicy, ValidatingPolicy};
 use serde_json::Value;
 
 use crate::authz::Authorizer;
 use crate::cache::View;
-use crate::convert::by_rules;
 use crate::exchange::Warnings;
 use crate::status::{ApiError, GroupResource};
 use crate::user::User;
 
+pub use objects::{ObjectAt, Objects, Swapped};
 pub use passes::Passes;
 pub use reserve::{Allocator, Reservation};
+pub use settings::AdmissionConfig;
 
 /// What is done with the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,121 +170,6 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// How plugins see other objects.
-pub trait Objects: Send + Sync {
-    /// The kinds that are served now.
-    fn kinds(&self) -> Arc<Catalogue> {
-        Arc::default()
-    }
-
-    /// An object of `from` as one of `to`, whose objects are the same in the store.
-    fn convert<'a>(
-        &'a self,
-        from: &'a Kind,
-        to: &'a Kind,
-        object: Value,
-    ) -> BoxFuture<'a, Result<Value, ApiError>> {
-        Box::pin(std::future::ready(Ok(by_rules(from, to, object))))
-    }
-
-    /// An object, as fresh as the watch cache.
-    fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
-
-    /// An object, as the store has it now.
-    fn get_live<'a>(
-        &'a self,
-        at: ObjectAt<'a>,
-    ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
-
-    /// All objects of a resource, as fresh as the watch cache.
-    fn list<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
-
-    /// All objects of a resource, as the store has them now.
-    fn list_live<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
-
-    /// Waits until the watch cache of a resource, if there is one, has all that is in the store now.
-    fn catch_up<'a>(
-        &'a self,
-        _group: &'a str,
-        _plural: &'a str,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(std::future::ready(Ok(())))
-    }
-
-    /// Writes an object in place of the state of its own `resourceVersion`, past all rules.
-    fn swap<'a>(
-        &'a self,
-        _at: ObjectAt<'a>,
-        _object: &'a Value,
-    ) -> BoxFuture<'a, Result<Swapped, ApiError>> {
-        Box::pin(std::future::ready(Err(ApiError::internal("these objects are only read"))))
-    }
-
-    /// The objects of a resource in a namespace, as fresh as the watch cache.
-    fn list_in<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-        namespace: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let mut all = self.list(group, plural).await?;
-            all.retain(|object| object["metadata"]["namespace"] == namespace);
-            Ok(all)
-        })
-    }
-
-    /// The EndpointSlices of a Service, as fresh as the watch cache.
-    fn slices_of<'a>(
-        &'a self,
-        namespace: &'a str,
-        service: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let mut all = self.list_in("discovery.k8s.io", "endpointslices", namespace).await?;
-            all.retain(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
-            Ok(all)
-        })
-    }
-
-    /// The pods of a namespace that are on a node, as fresh as the watch cache.
-    fn pods_on<'a>(
-        &'a self,
-        node: &'a str,
-        namespace: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
-}
-
-/// What came of a write.
-#[derive(Debug)]
-pub enum Swapped {
-    /// The object as it is now.
-    Done(Value),
-    /// Another state was there: the present one, if the object is still there.
-    Changed(Option<Value>),
-}
-
-/// The place of an object.
-#[derive(Clone, Copy, Debug)]
-pub struct ObjectAt<'a> {
-    /// API group, empty for the core group.
-    pub group: &'a str,
-    /// The plural, such as `namespaces`.
-    pub plural: &'a str,
-    /// The namespace, empty for cluster-scoped objects.
-    pub namespace: &'a str,
-    /// The name.
-    pub name: &'a str,
-}
-
 /// One admission plugin.
 pub trait Plugin: Send + Sync {
     /// The plugin's name, as `--enable-admission-plugins` has it.
@@ -370,14 +258,15 @@ impl std::fmt::Debug for Chain {
 impl Chain {
     // Differs from Kubernetes: ClusterTrustBundleAttest does not run, for its kind is not served.
     /// The plugins that Kubernetes runs by default, as far as their kinds are served, in its order.
+    /// The error is a plugin name in `config` that is unknown.
     pub fn standard(
+        config: &AdmissionConfig,
         objects: &Arc<dyn Objects>,
         authorizer: &Authorizer,
         policies: &Policies,
         allocators: Vec<Arc<dyn Allocator>>,
-    ) -> Self {
+    ) -> Result<Self, String> {
         let (mutating, validating) = (&policies.mutating_webhooks, &policies.validating_webhooks);
-        // The places of those that are missing are marked, so that each comes to its own.
         let plugins: Vec<Box<dyn Plugin>> = vec![
             Box::new(namespace_lifecycle::NamespaceLifecycle::new(objects.clone())),
             Box::new(limit_ranger::LimitRanger::new(policies.limits.clone(), objects.clone())),
@@ -393,7 +282,6 @@ impl Chain {
             Box::new(runtime_class::RuntimeClass::new(policies.runtimes.clone(), objects.clone())),
             Box::new(certificates::SignerRight::approval(authorizer.clone())),
             Box::new(certificates::SignerRight::signing(authorizer.clone())),
-            // ClusterTrustBundleAttest
             Box::new(certificates::SubjectRestriction),
             Box::new(ingress_class::DefaultIngressClass::new(policies.ingress_classes.clone())),
             Box::new(topology_labels::PodTopologyLabels::new(policies.topology.clone())),
@@ -430,7 +318,7 @@ impl Chain {
             // The same for the storage of policies.
             Box::new(policy::ParamRights::new(objects.clone(), authorizer.clone())),
         ];
-        Self { plugins: plugins.into(), allocators: allocators.into() }
+        Ok(Self { plugins: config.select(plugins)?.into(), allocators: allocators.into() })
     }
 
     /// A chain of `plugins`, without pools.

@@ -21,7 +21,9 @@ fn chain() -> Chain {
             "automountServiceAccountToken": false}),
     ];
     let objects: Arc<dyn Objects> = Arc::new(Fixture::new(objects));
-    Chain::standard(&objects, &Authorizer::fixed(objects.clone()), &Policies::default(), Vec::new())
+    let (config, authorizer) =
+        (super::AdmissionConfig::default(), Authorizer::fixed(objects.clone()));
+    Chain::standard(&config, &objects, &authorizer, &Policies::default(), Vec::new()).unwrap()
 }
 
 fn user(name: &str) -> User {

@@ -5,6 +5,7 @@
 //! Service is resolved to its ready endpoints here, and its certificate is checked for the Service's name.
 
 mod connection;
+mod credentials;
 mod place;
 pub(crate) mod trust;
 
@@ -28,11 +29,11 @@ use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::pki::KeyCert;
 use connection::{Connections, Sender};
 pub(crate) use connection::{once, text};
+pub(crate) use credentials::Credentials;
 pub(crate) use place::{Place, ready};
 use trust::Trust;
 
-// Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP, and without client
-// credentials.
+// Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP.
 /// Endpoints that are tried before a call fails.
 const ENDPOINTS_TRIED: usize = 3;
 /// How long a connection may take on which a request is passed on.
@@ -43,6 +44,7 @@ pub(crate) struct Destination {
     place: Place,
     path: String,
     trust: Trust,
+    authorization: Option<header::HeaderValue>,
     connector: OnceLock<Result<TlsConnector, String>>,
     connections: Connections,
 }
@@ -69,6 +71,15 @@ impl Destination {
         Ok(Self::at(place, path, Trust { authorities, ..Trust::default() }))
     }
 
+    /// The same with the credentials for its server, if there are any.
+    pub(crate) fn authenticated(mut self, credentials: &Credentials) -> Self {
+        if let Some(found) = credentials.find(&self.place.authority()) {
+            self.trust.identity.clone_from(&found.identity);
+            self.authorization.clone_from(&found.authorization);
+        }
+        self
+    }
+
     /// The server behind an APIService, which knows this one by `identity`.
     pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, String> {
         let bundle = spec["caBundle"].as_str().unwrap_or_default();
@@ -82,7 +93,7 @@ impl Destination {
 
     fn at(place: Place, path: String, trust: Trust) -> Self {
         let (connector, connections) = (OnceLock::new(), Connections::default());
-        Self { place, path, trust, connector, connections }
+        Self { place, path, trust, authorization: None, connector, connections }
     }
 
     /// Passes a request on, whose URI has a path only, and gives the answer as it comes. A request for
@@ -209,7 +220,11 @@ impl Destination {
 
     fn request(&self, target: &str, body: &Bytes) -> Result<Request<RequestBody>, String> {
         let authority = self.place.authority();
-        Request::post(format!("https://{authority}{target}"))
+        let mut request = Request::post(format!("https://{authority}{target}"));
+        if let Some(authorization) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        request
             .header(header::HOST, authority)
             .header(header::ACCEPT, "application/json, */*")
             .header(header::CONTENT_TYPE, "application/json")

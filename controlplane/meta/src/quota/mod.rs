@@ -5,6 +5,7 @@
 //! limits nothing yet.
 
 mod charge;
+mod limited;
 mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 pub use charge::{Charge, Sort};
+pub use limited::LimitedResource;
 
 use self::scope::Scope;
 use crate::kinds::look::Look;

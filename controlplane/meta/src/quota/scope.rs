@@ -11,9 +11,15 @@ use crate::kinds::look::Look;
 /// One condition.
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
-    name: String,
+    pub(super) name: String,
     operator: String,
     values: Vec<String>,
+}
+
+impl std::fmt::Display for Scope {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{{{} {} [{}]}}", self.name, self.operator, self.values.join(" "))
+    }
 }
 
 impl Scope {

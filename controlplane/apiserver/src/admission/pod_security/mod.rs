@@ -32,8 +32,6 @@ const HARMLESS: [&str; 8] =
 const PODS_MAX: usize = 3_000;
 const PODS_TIME_MAX: Duration = Duration::from_secs(1);
 
-// Differs from Kubernetes: there is no configuration file, so no defaults for all namespaces and no
-// exemptions.
 /// The plugin.
 pub(super) struct PodSecurity {
     policies: Arc<Policies>,
@@ -52,7 +50,19 @@ impl PodSecurity {
         let at = ObjectAt { group: "", plural: "namespaces", namespace: "", name };
         let namespace = self.objects.get_live(at).await?;
         let missing = || ApiError::not_found(GroupResource::new("", "namespaces"), name);
-        Ok(Policy::of(&*namespace.ok_or_else(missing)?).0)
+        Ok(self.policies.evaluate(&*namespace.ok_or_else(missing)?).0)
+    }
+
+    fn exemption(&self, attributes: &Attributes<'_>, pod: &Value) -> Option<&'static str> {
+        let exempt = &self.policies.exemptions;
+        let class = pod["spec"]["runtimeClassName"].as_str();
+        if exempt.namespaces.contains(attributes.namespace) {
+            Some("namespace")
+        } else if exempt.usernames.contains(&attributes.user.name) {
+            Some("user")
+        } else {
+            exempt.runtime_classes.contains(class?).then_some("runtimeClass")
+        }
     }
 
     /// Looks at a pod, or at the template of some.
@@ -64,6 +74,10 @@ impl PodSecurity {
     ) -> Result<(), ApiError> {
         let policy = self.policy(attributes.namespace).await?;
         if policy.is_privileged() || !pod["spec"].is_object() {
+            return Ok(());
+        }
+        if let Some(reason) = self.exemption(attributes, pod) {
+            attributes.notes.annotate("pod-security.kubernetes.io/exempt", reason);
             return Ok(());
         }
         let violated = |standard: Standard| -> Option<String> {
@@ -90,12 +104,13 @@ impl PodSecurity {
         attributes: &Attributes<'_>,
         namespace: &Value,
     ) -> Result<(), ApiError> {
-        let (new, errors) = Policy::of(namespace);
-        let (old, old_errors) = attributes.old.map(Policy::of).unzip();
+        let (new, errors) = self.policies.evaluate(namespace);
+        let (old, old_errors) = attributes.old.map(|old| self.policies.evaluate(old)).unzip();
         if !errors.is_empty() && old_errors.is_none_or(|old| old != errors) {
             return Err(ApiError::invalid("", "Namespace", attributes.name, &errors));
         }
-        let Some(old) = old else { return Ok(()) };
+        let is_exempt = self.policies.exemptions.namespaces.contains(attributes.name);
+        let Some(old) = old.filter(|_| !is_exempt) else { return Ok(()) };
         let relaxed =
             new.enforce.version == old.enforce.version && new.enforce.level <= old.enforce.level;
         if new.enforce != old.enforce && new.enforce.level != Level::Privileged && !relaxed {

@@ -3,11 +3,12 @@
 //! Owns: levels, versions and the labels' meaning. Must not know: what a level forbids. A newcomer's
 //! trap: who enforces a level and says nothing about warnings is warned by that level, too.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use kijabi_meta::field::FieldError;
 use parking_lot::RwLock;
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cache::View;
@@ -93,10 +94,10 @@ fn version(text: &str) -> Result<Version, &'static str> {
 impl Policy {
     /// The policy that the labels of a namespace ask for, and what is wrong with them. What cannot be
     /// read is enforced as the strictest.
-    pub(super) fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
+    fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();
-        let mut policy = Self::default();
+        let mut policy = defaults;
         let mut read = |mode: &str, standard: &mut Standard, unreadable: Level| {
             let mut refuse = |label: &str, value: &str, why: &str| {
                 let path = format!("metadata.labels[{PREFIX}{label}]");
@@ -139,29 +140,74 @@ impl Policy {
     }
 }
 
+/// A `PodSecurityConfiguration`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Settings {
+    defaults: BTreeMap<String, String>,
+    exemptions: Exemptions,
+}
+
+/// Requests that are not checked.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct Exemptions {
+    pub(super) usernames: BTreeSet<String>,
+    pub(super) namespaces: BTreeSet<String>,
+    pub(super) runtime_classes: BTreeSet<String>,
+}
+
 /// The policies of all namespaces.
 #[derive(Debug, Default)]
-pub(crate) struct Policies(RwLock<HashMap<Box<str>, Policy>>);
+pub(crate) struct Policies {
+    by_namespace: RwLock<HashMap<Box<str>, Policy>>,
+    defaults: Policy,
+    pub(super) exemptions: Exemptions,
+}
 
 impl Policies {
+    pub(crate) fn new(settings: Settings) -> Result<Self, String> {
+        let mut defaults = Policy::default();
+        for (key, text) in settings.defaults.iter().filter(|(_, text)| !text.is_empty()) {
+            let mode = key.strip_suffix("-version");
+            let standard = match mode.unwrap_or(key) {
+                "enforce" => &mut defaults.enforce,
+                "audit" => &mut defaults.audit,
+                "warn" => &mut defaults.warn,
+                _ => return Err(format!("unknown field \"defaults.{key}\"")),
+            };
+            let invalid = |why: &str| format!("defaults.{key}: Invalid value: {text:?}: {why}");
+            match mode {
+                Some(_) => standard.version = version(text).map_err(invalid)?,
+                None => standard.level = level(text).map_err(invalid)?,
+            }
+        }
+        Ok(Self { by_namespace: RwLock::default(), defaults, exemptions: settings.exemptions })
+    }
+
+    /// The policy that a namespace's labels make of the defaults, and what is wrong with them.
+    pub(super) fn evaluate(&self, namespace: &Value) -> (Policy, Vec<FieldError>) {
+        Policy::of(namespace, self.defaults)
+    }
+
     /// The policy of a namespace, if the namespace is known.
     pub(super) fn of(&self, namespace: &str) -> Option<Policy> {
-        self.0.read().get(namespace).copied()
+        self.by_namespace.read().get(namespace).copied()
     }
 }
 
 impl View for Policies {
     fn replace(&self, objects: &[(&str, Value)]) {
-        self.0.write().clear();
+        self.by_namespace.write().clear();
         for (name, object) in objects {
             self.change(name, Some(object));
         }
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {
-        match object.map(|object| Policy::of(object).0) {
-            Some(policy) => drop(self.0.write().insert(place.into(), policy)),
-            None => drop(self.0.write().remove(place)),
+        match object.map(|object| self.evaluate(object).0) {
+            Some(policy) => drop(self.by_namespace.write().insert(place.into(), policy)),
+            None => drop(self.by_namespace.write().remove(place)),
         }
     }
 }
@@ -175,7 +221,8 @@ mod tests {
     fn of(labels: &[(&str, &str)]) -> (String, Vec<String>) {
         let labels: serde_json::Map<String, Value> =
             labels.iter().map(|(name, value)| (format!("{PREFIX}{name}"), json!(value))).collect();
-        let (policy, errors) = Policy::of(&json!({"metadata": {"labels": labels}}));
+        let (policy, errors) =
+            Policy::of(&json!({"metadata": {"labels": labels}}), Policy::default());
         let Policy { enforce, audit, warn } = policy;
         (format!("{enforce} {audit} {warn}"), errors.iter().map(ToString::to_string).collect())
     }

@@ -40,6 +40,15 @@ impl ResourceQuota {
         if self.quotas.has_none(namespace) {
             self.recent.catch_up(namespace).await?;
         }
+        for limited in &self.quotas.limited {
+            if limited.applies_to(attributes.kind.group, attributes.kind.plural)
+                && let Some(asked) = asked(attributes, object)
+            {
+                let books = self.quotas.of(namespace);
+                let quotas: Vec<_> = books.iter().map(|book| &book.quota).collect();
+                limited.check(&quotas, &asked.now).map_err(|why| attributes.forbidden(&why))?;
+            }
+        }
         let sort = Sort::of(attributes.kind.group, attributes.kind.plural);
         let is_limited = self.quotas.limit(namespace, &sort);
         match is_limited.then(|| asked(attributes, object)).flatten() {

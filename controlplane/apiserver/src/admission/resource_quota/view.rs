@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use kijabi_meta::quota::{Quota, Sort};
+use kijabi_meta::quota::{LimitedResource, Quota, Sort};
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -15,7 +15,11 @@ use crate::cache::View;
 
 /// All quotas.
 #[derive(Debug, Default)]
-pub(crate) struct Quotas(RwLock<HashMap<Box<str>, ByName>>);
+pub(crate) struct Quotas {
+    by_namespace: RwLock<HashMap<Box<str>, ByName>>,
+    /// What may be used only where a quota covers it.
+    pub(super) limited: Vec<LimitedResource>,
+}
 
 type ByName = BTreeMap<Box<str>, Arc<Book>>;
 
@@ -35,27 +39,37 @@ impl Book {
 }
 
 impl Quotas {
+    pub(crate) fn new(limited: Vec<LimitedResource>) -> Self {
+        Self { by_namespace: RwLock::default(), limited }
+    }
+
     /// Whether any quota of the namespace limits objects of this sort.
     pub(super) fn limit(&self, namespace: &str, sort: &Sort) -> bool {
-        let all = self.0.read();
+        let all = self.by_namespace.read();
         let quotas = all.get(namespace).into_iter().flat_map(BTreeMap::values);
         quotas.flat_map(|book| book.quota.hard.keys()).any(|name| sort.counts(name))
     }
 
     /// Whether no quota of the namespace is known.
     pub(super) fn has_none(&self, namespace: &str) -> bool {
-        !self.0.read().contains_key(namespace)
+        !self.by_namespace.read().contains_key(namespace)
     }
 
     /// The quotas of a namespace, by name.
     pub(super) fn of(&self, namespace: &str) -> Vec<Arc<Book>> {
-        self.0.read().get(namespace).into_iter().flat_map(BTreeMap::values).cloned().collect()
+        self.by_namespace
+            .read()
+            .get(namespace)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .cloned()
+            .collect()
     }
 
     /// Takes in what a write has found, unless a later state is known. A quota that is not known may be
     /// gone since: only the cache says that there is one.
     pub(super) fn learn(&self, namespace: &str, book: Arc<Book>) {
-        let mut all = self.0.write();
+        let mut all = self.by_namespace.write();
         let there = all.get_mut(namespace).and_then(|all| all.get_mut(book.quota.name.as_str()));
         if let Some(known) = there.filter(|known| known.revision < book.revision) {
             *known = book;
@@ -64,7 +78,7 @@ impl Quotas {
 
     /// The quota is gone.
     pub(super) fn forget(&self, namespace: &str, name: &str) {
-        let mut all = self.0.write();
+        let mut all = self.by_namespace.write();
         let Some(there) = all.get_mut(namespace) else { return };
         there.remove(name);
         if there.is_empty() {
@@ -81,7 +95,7 @@ impl View for Quotas {
             let book = Arc::new(Book::of(object.clone()));
             fresh.entry(namespace.into()).or_default().insert(name.into(), book);
         }
-        let mut all = self.0.write();
+        let mut all = self.by_namespace.write();
         for (namespace, there) in &mut fresh {
             let Some(known) = all.get(namespace) else { continue };
             for (name, book) in there {
@@ -98,7 +112,7 @@ impl View for Quotas {
         let Some((namespace, name)) = place.split_once('/') else { return };
         let Some(object) = object else { return self.forget(namespace, name) };
         let book = Arc::new(Book::of(object.clone()));
-        let mut all = self.0.write();
+        let mut all = self.by_namespace.write();
         let there = all.entry(namespace.into()).or_default();
         if there.get(name).is_none_or(|known| known.revision < book.revision) {
             there.insert(name.into(), book);

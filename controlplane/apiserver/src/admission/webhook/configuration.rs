@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::admission::matching::Matching;
 use crate::cache::View;
-use crate::outbound::Destination;
+use crate::outbound::{Credentials, Destination};
 
 /// How long a webhook may take that says nothing of it.
 const TIMEOUT_SECONDS: u64 = 10;
@@ -44,7 +44,7 @@ pub(super) struct Hook {
 }
 
 impl Hook {
-    fn new(configuration: &str, index: usize, source: &Value) -> Self {
+    fn new(configuration: &str, index: usize, source: &Value, credentials: &Credentials) -> Self {
         let text = |field: &str| source[field].as_str().unwrap_or_default();
         let versions = source["admissionReviewVersions"].as_array().into_iter().flatten();
         let mut known =
@@ -61,14 +61,18 @@ impl Hook {
             conditions: Conditions::new(source, false),
             timeout: Duration::from_secs(seconds),
             review_version: known.next(),
-            destination: Destination::new(&source["clientConfig"]),
+            destination: Destination::new(&source["clientConfig"])
+                .map(|destination| destination.authenticated(credentials)),
         }
     }
 }
 
 /// All webhooks of one kind of configuration.
 #[derive(Debug, Default)]
-pub(crate) struct Configurations(RwLock<State>);
+pub(crate) struct Configurations {
+    state: RwLock<State>,
+    credentials: Credentials,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -78,13 +82,14 @@ struct State {
 }
 
 impl State {
-    fn put(&mut self, name: &str, object: Option<&Value>) {
+    fn put(&mut self, name: &str, object: Option<&Value>, credentials: &Credentials) {
         let Some(object) = object else {
             self.by_name.remove(name);
             return;
         };
         let hooks = object["webhooks"].as_array().into_iter().flatten().enumerate();
-        let hooks = hooks.map(|(index, one)| Arc::new(Hook::new(name, index, one))).collect();
+        let hooks =
+            hooks.map(|(index, one)| Arc::new(Hook::new(name, index, one, credentials))).collect();
         self.by_name.insert(name.to_owned(), hooks);
     }
 
@@ -94,9 +99,13 @@ impl State {
 }
 
 impl Configurations {
+    pub(crate) fn new(credentials: Credentials) -> Self {
+        Self { state: RwLock::default(), credentials }
+    }
+
     /// The webhooks in order; `None` before they have been read from the store.
     pub(super) fn hooks(&self) -> Option<Arc<[Arc<Hook>]>> {
-        let state = self.0.read();
+        let state = self.state.read();
         state.is_filled.then(|| state.all.clone())
     }
 }
@@ -105,15 +114,15 @@ impl View for Configurations {
     fn replace(&self, objects: &[(&str, Value)]) {
         let mut state = State { is_filled: true, ..State::default() };
         for (name, object) in objects {
-            state.put(name, Some(object));
+            state.put(name, Some(object), &self.credentials);
         }
         state.list();
-        *self.0.write() = state;
+        *self.state.write() = state;
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {
-        let mut state = self.0.write();
-        state.put(place, object);
+        let mut state = self.state.write();
+        state.put(place, object, &self.credentials);
         state.list();
     }
 }

@@ -1,0 +1,127 @@
+//! How admission plugins, authenticators and authorizers look up other objects.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kijabi_meta::catalogue::Catalogue;
+use kijabi_meta::kind::Kind;
+use serde_json::Value;
+
+use super::SERVICE_NAME;
+use crate::convert::by_rules;
+use crate::status::ApiError;
+
+/// How plugins see other objects.
+pub trait Objects: Send + Sync {
+    /// The kinds that are served now.
+    fn kinds(&self) -> Arc<Catalogue> {
+        Arc::default()
+    }
+
+    /// An object of `from` as one of `to`, whose objects are the same in the store.
+    fn convert<'a>(
+        &'a self,
+        from: &'a Kind,
+        to: &'a Kind,
+        object: Value,
+    ) -> BoxFuture<'a, Result<Value, ApiError>> {
+        Box::pin(std::future::ready(Ok(by_rules(from, to, object))))
+    }
+
+    /// An object, as fresh as the watch cache.
+    fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
+
+    /// An object, as the store has it now.
+    fn get_live<'a>(
+        &'a self,
+        at: ObjectAt<'a>,
+    ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
+
+    /// All objects of a resource, as fresh as the watch cache.
+    fn list<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+
+    /// All objects of a resource, as the store has them now.
+    fn list_live<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+
+    /// Waits until the watch cache of a resource, if there is one, has all that is in the store now.
+    fn catch_up<'a>(
+        &'a self,
+        _group: &'a str,
+        _plural: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Writes an object in place of the state of its own `resourceVersion`, past all rules.
+    fn swap<'a>(
+        &'a self,
+        _at: ObjectAt<'a>,
+        _object: &'a Value,
+    ) -> BoxFuture<'a, Result<Swapped, ApiError>> {
+        Box::pin(std::future::ready(Err(ApiError::internal("these objects are only read"))))
+    }
+
+    /// The objects of a resource in a namespace, as fresh as the watch cache.
+    fn list_in<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let mut all = self.list(group, plural).await?;
+            all.retain(|object| object["metadata"]["namespace"] == namespace);
+            Ok(all)
+        })
+    }
+
+    /// The EndpointSlices of a Service, as fresh as the watch cache.
+    fn slices_of<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let mut all = self.list_in("discovery.k8s.io", "endpointslices", namespace).await?;
+            all.retain(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
+            Ok(all)
+        })
+    }
+
+    /// The pods of a namespace that are on a node, as fresh as the watch cache.
+    fn pods_on<'a>(
+        &'a self,
+        node: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+}
+
+/// What came of a write.
+#[derive(Debug)]
+pub enum Swapped {
+    /// The object as it is now.
+    Done(Value),
+    /// Another state was there: the present one, if the object is still there.
+    Changed(Option<Value>),
+}
+
+/// The place of an object.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectAt<'a> {
+    /// API group, empty for the core group.
+    pub group: &'a str,
+    /// The plural, such as `namespaces`.
+    pub plural: &'a str,
+    /// The namespace, empty for cluster-scoped objects.
+    pub namespace: &'a str,
+    /// The name.
+    pub name: &'a str,
+}

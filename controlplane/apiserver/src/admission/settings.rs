@@ -1,0 +1,142 @@
+//! Which admission plugins run, and their `AdmissionConfiguration` file.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kijabi_meta::quota::LimitedResource;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Plugin, Policies, optional, pod_security, resource_quota, webhook};
+use crate::configuration::{self, BadConfiguration, bad};
+use crate::outbound::Credentials;
+
+const GROUP: &str = "apiserver.config.k8s.io";
+
+/// The admission flags of kube-apiserver.
+#[derive(Clone, Debug, Default)]
+pub struct AdmissionConfig {
+    /// An `AdmissionConfiguration` for PodSecurity, ResourceQuota and the two webhook plugins.
+    pub config_file: Option<PathBuf>,
+    /// Plugins to run besides the default ones.
+    pub enable: Vec<String>,
+    /// Default plugins not to run.
+    pub disable: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    #[serde(default)]
+    plugins: Vec<Section>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Section {
+    name: String,
+    path: Option<PathBuf>,
+    configuration: Option<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct QuotaSection {
+    #[serde(default)]
+    limited_resources: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct WebhookSection {
+    kube_config_file: PathBuf,
+}
+
+impl AdmissionConfig {
+    /// Reads the file. As in Kubernetes, the sections of plugins that do not run are ignored.
+    pub(crate) fn policies(&self) -> Result<Policies, BadConfiguration> {
+        let mut policies = Policies::default();
+        let Some(path) = &self.config_file else { return Ok(policies) };
+        let file: File = configuration::read(path, GROUP, &["v1"], "AdmissionConfiguration")?;
+        for section in file.plugins {
+            match section.name.as_str() {
+                "PodSecurity" => policies.security = section.pod_security(path)?,
+                "ResourceQuota" => policies.quotas = section.quotas(path)?,
+                "MutatingAdmissionWebhook" => {
+                    policies.mutating_webhooks = section.webhooks(path)?
+                }
+                "ValidatingAdmissionWebhook" => {
+                    policies.validating_webhooks = section.webhooks(path)?;
+                }
+                plugin => {
+                    tracing::warn!(plugin, "ignoring a section of the admission configuration")
+                }
+            }
+        }
+        Ok(policies)
+    }
+
+    /// Applies `enable` and `disable` to the default plugins. The error is an unknown name.
+    pub(super) fn select(
+        &self,
+        mut defaults: Vec<Box<dyn Plugin>>,
+    ) -> Result<Vec<Box<dyn Plugin>>, String> {
+        // What follows ResourceQuota is part of a kind's storage in Kubernetes: it always runs.
+        let last = defaults.iter().position(|plugin| plugin.name() == "ResourceQuota");
+        let mandatory = defaults.split_off(last.map_or(0, |last| last + 1));
+        let mut plugins = optional::plugins();
+        let is_known = |name: &str| plugins.iter().chain(&defaults).any(|one| one.name() == name);
+        if let Some(name) = self.enable.iter().chain(&self.disable).find(|name| !is_known(name)) {
+            return Err(name.clone());
+        }
+        plugins.retain(|plugin| self.enable.iter().any(|name| name == plugin.name()));
+        plugins.extend(defaults);
+        plugins.retain(|plugin| self.disable.iter().all(|name| name != plugin.name()));
+        plugins.extend(mandatory);
+        Ok(plugins)
+    }
+}
+
+impl Section {
+    /// The embedded configuration, or that at `path`, which is relative to `file`.
+    fn read<T: DeserializeOwned>(
+        &self,
+        file: &Path,
+        group: &str,
+        kind: &str,
+    ) -> Result<T, BadConfiguration> {
+        let versions = &["v1", "v1beta1"];
+        match (&self.configuration, &self.path) {
+            (Some(embedded), _) => {
+                configuration::parse(embedded.to_string().as_bytes(), group, versions, kind)
+                    .map_err(|why| bad(file, &format!("{}: {why}", self.name)))
+            }
+            (None, Some(path)) => {
+                configuration::read(&file.with_file_name(path), group, versions, kind)
+            }
+            (None, None) => Err(bad(file, &format!("{} has no configuration", self.name))),
+        }
+    }
+
+    fn pod_security(&self, file: &Path) -> Result<Arc<pod_security::Policies>, BadConfiguration> {
+        let group = "pod-security.admission.config.k8s.io";
+        let settings = self.read(file, group, "PodSecurityConfiguration")?;
+        pod_security::Policies::new(settings).map(Arc::new).map_err(|why| bad(file, &why))
+    }
+
+    fn quotas(&self, file: &Path) -> Result<Arc<resource_quota::Quotas>, BadConfiguration> {
+        let section: QuotaSection = self.read(file, GROUP, "ResourceQuotaConfiguration")?;
+        let limited: Option<_> =
+            section.limited_resources.iter().map(LimitedResource::of).collect();
+        let limited =
+            limited.ok_or_else(|| bad(file, &"limitedResources: resource is required"))?;
+        Ok(Arc::new(resource_quota::Quotas::new(limited)))
+    }
+
+    fn webhooks(&self, file: &Path) -> Result<Arc<webhook::Configurations>, BadConfiguration> {
+        let section: WebhookSection = self.read(file, GROUP, "WebhookAdmissionConfiguration")?;
+        let credentials = Credentials::read(&section.kube_config_file)?;
+        Ok(Arc::new(webhook::Configurations::new(credentials)))
+    }
+}
