@@ -1,6 +1,6 @@
 //! Paths into an object: those of printer columns, and the plain ones of scales and selectable fields.
 //!
-//! Owns: as much of kubectl's JSONPath as columns use: fields, indexes, `[*]` and filters.
+//! Owns: as much of kubectl's JSONPath as columns use: fields, indexes, slices, `[*]` and filters.
 
 use serde_json::Value;
 
@@ -10,6 +10,8 @@ pub(super) enum Part {
     Field(String),
     /// Negative from the end.
     Index(i64),
+    /// From the first index up to the second; negative from the end.
+    Slice(i64, i64),
     All,
     /// Items whose value at a path compares so with a constant, or is there at all.
     Filter(Vec<Part>, Option<(Test, Value)>),
@@ -35,7 +37,7 @@ const TESTS: [(&str, Test); 6] = [
 ];
 
 /// Reads a path; `None` for what is not understood.
-// Differs from Kubernetes: `..`, slices and lists of indexes are not understood in the paths of
+// Differs from Kubernetes: `..` and lists of indexes are not understood in the paths of
 // printer columns; such a column and those after it are not shown.
 pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
     let mut parts = Vec::new();
@@ -108,6 +110,10 @@ fn bracket(text: &str) -> Option<Part> {
         };
         return Some(Part::Filter(parse(left.trim().strip_prefix('@')?)?, test));
     }
+    if let Some((start, end)) = text.split_once(':') {
+        let bound = |text: &str, open| if text.is_empty() { Some(open) } else { text.parse().ok() };
+        return Some(Part::Slice(bound(start, 0)?, bound(end, i64::MAX)?));
+    }
     text.parse().ok().map(Part::Index)
 }
 
@@ -129,6 +135,14 @@ pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
             let items = value.as_array()?;
             let at = if *index < 0 { index + items.len() as i64 } else { *index };
             first(items.get(usize::try_from(at).ok()?)?, rest)
+        }
+        Part::Slice(start, end) => {
+            let items = value.as_array()?;
+            let count = items.len() as i64;
+            let at = |index: i64| {
+                (if index < 0 { index + count } else { index }).clamp(0, count) as usize
+            };
+            items.get(at(*start)..at(*end))?.iter().find_map(|item| first(item, rest))
         }
         Part::All => match value {
             Value::Array(items) => items.iter().find_map(|item| first(item, rest)),
@@ -254,12 +268,14 @@ mod tests {
             (".status.ports[0]", Some(json!(80))),
             (".status.ports[-1]", Some(json!(443))),
             (".status.conditions[*].type", Some(json!("Synced"))),
+            (".status.conditions[-1:].type", Some(json!("Ready"))),
+            (".status.ports[2:1]", None),
             (".status.nothing", None),
         ] {
             let parts = parse(path).unwrap_or_else(|| panic!("{path} is not understood"));
             assert_eq!(first(&object, &parts), wanted.as_ref(), "{path}");
         }
-        for odd in ["..x", ".a[1:2]", "a", ".a[?(@.b==", ".a[?(@[?(@.b)])]"] {
+        for odd in ["..x", ".a[1,2]", "a", ".a[?(@.b==", ".a[?(@[?(@.b)])]"] {
             assert_eq!(parse(odd), None, "{odd}");
         }
     }
