@@ -34,6 +34,8 @@ pub struct Definitions {
     served: Arc<AtomicBool>,
     /// The kinds made of each definition, by its name, and what they were made of.
     made: BTreeMap<String, (String, Vec<Arc<Kind>>)>,
+    /// For each API group that needs no more work, the revisions its definitions had then.
+    settled: BTreeMap<String, Vec<Revision>>,
     /// The definitions whose objects are being deleted, by uid.
     emptying: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -48,7 +50,7 @@ impl Definitions {
     /// The definitions of a registry. `client` writes their status.
     pub fn new(registry: Arc<Registry>, client: Loopback) -> Self {
         let (served, emptying) = (Arc::default(), Arc::default());
-        Self { registry, client, served, made: BTreeMap::new(), emptying }
+        Self { registry, client, served, made: BTreeMap::new(), settled: BTreeMap::new(), emptying }
     }
 
     /// Set once all that was defined when the server started is served.
@@ -96,9 +98,19 @@ impl Definitions {
     /// Serves what there is and writes what changed; `false` if that must be tried again.
     async fn settle(&mut self, cache: &WatchCache, shutdown: &Shutdown) -> Result<bool, ApiError> {
         let snapshot = cache.snapshot(&Selection::default())?;
-        let mut all: Vec<Value> = snapshot.entries.iter().map(|entry| entry.object()).collect();
+        // Names conflict only within a group, so only groups with a change are parsed.
+        let mut groups: BTreeMap<String, Vec<Revision>> = BTreeMap::new();
+        for entry in &snapshot.entries {
+            groups.entry(group_of(entry.name()).to_owned()).or_default().push(entry.revision);
+        }
+        let settled = std::mem::take(&mut self.settled);
+        let is_due = |group: &str| settled.get(group) != groups.get(group);
+        let due: BTreeSet<&str> =
+            groups.keys().map(String::as_str).filter(|one| is_due(one)).collect();
+        let entries = snapshot.entries.iter().filter(|entry| due.contains(group_of(entry.name())));
+        let mut all: Vec<Value> = entries.map(|entry| entry.object()).collect();
         let changed = status::settle(&mut all, now());
-        self.serve(&all)?;
+        self.serve(&all, &snapshot.entries.iter().map(|entry| entry.name()).collect())?;
         if !self.served.swap(true, Ordering::Relaxed) && self.made.is_empty() {
             self.registry.nothing_defined();
         }
@@ -114,15 +126,18 @@ impl Definitions {
         for definition in all.iter().filter(|one| status::is_held(one)) {
             self.empty(definition, shutdown);
         }
+        if is_settled {
+            self.settled = groups;
+        }
         Ok(is_settled)
     }
 
-    /// Gives the registry the kinds of all definitions, if any of them changed.
-    fn serve(&mut self, all: &[Value]) -> Result<(), ApiError> {
+    /// Gives the registry the kinds of all definitions, if one of `due` changed or one is gone.
+    fn serve(&mut self, due: &[Value], present: &BTreeSet<&str>) -> Result<(), ApiError> {
         let before = self.made.len();
-        self.made.retain(|known, _| all.iter().any(|one| name(one) == known));
+        self.made.retain(|known, _| present.contains(known.as_str()));
         let mut is_new = self.made.len() != before;
-        for one in all {
+        for one in due {
             let made_of = made_of(one);
             if self.made.get(name(one)).is_some_and(|(known, _)| *known == made_of) {
                 continue;
@@ -264,6 +279,11 @@ fn made_of(definition: &Value) -> String {
         metadata["deletionTimestamp"],
         status_of["acceptedNames"]
     )
+}
+
+/// A definition is named `PLURAL.GROUP`.
+fn group_of(name: &str) -> &str {
+    name.split_once('.').map_or("", |(_, group)| group)
 }
 
 /// The wall clock in whole seconds, as conditions have it.

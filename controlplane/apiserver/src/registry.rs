@@ -123,6 +123,9 @@ impl Registry {
         // What may fail comes first: then nothing has changed yet.
         let mut fresh = BTreeMap::new();
         for (prefix, (kind, identity)) in &wanted {
+            if self.caches.read().get(prefix).is_some_and(|running| running.identity == *identity) {
+                continue;
+            }
             let progress = Arc::clone(&self.asks_progress);
             let kind = KindRef::Custom(kind.clone());
             let cache = WatchCache::new(kind, self.client.clone(), progress)?;
@@ -133,8 +136,9 @@ impl Registry {
         {
             let mut caches = self.caches.write();
             caches.retain(|prefix, running| {
-                let same = |fresh: &Running| fresh.identity == running.identity;
-                let stays = running.identity.is_none() || fresh.get(prefix).is_some_and(same);
+                let same =
+                    wanted.get(prefix).is_some_and(|(_, identity)| *identity == running.identity);
+                let stays = running.identity.is_none() || same;
                 if !stays {
                     gone.push((running.cache.clone(), running.stop.clone()));
                 }

@@ -3,7 +3,7 @@
 //! Owns: their priorities, which are Kubernetes', and that they come and go with custom resources. Must
 //! not know: extensions. Several servers do this at the same time; what they write is the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kijabi_meta::catalogue::Catalogue;
@@ -80,9 +80,9 @@ impl Registration {
             .map_err(refused)?;
         let wanted = wanted(&self.registry().catalogue());
         let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
-        let is_there = |name: &str| there.entries.iter().any(|entry| entry.name() == name);
+        let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
         for (name, object) in &wanted {
-            if !is_there(name) {
+            if !present.contains(name.as_str()) {
                 self.client.ensure(PATH, object).await.map_err(refused)?;
             }
         }
