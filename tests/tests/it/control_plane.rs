@@ -96,6 +96,9 @@ fn nothing_is_held_of_namespaces_and_pods_that_are_gone() {
     let cluster = Cluster::start(&Options { hollow_nodes: 2, ..Options::default() });
     let kubectl = cluster.kubectl("1.36");
     kubectl.until(60, "get nodes --no-headers", |out| out.matches(" Ready ").count() == 2);
+    // The last of the controllers' accounts.
+    let account = "get serviceaccount -n kube-system volumeattributesclass-protection-controller";
+    kubectl.until(60, account, |_| true);
     let settled = "get configmaps -A --no-headers";
     kubectl.until(30, settled, |out| out.matches("kube-root-ca.crt").count() == 4);
     let limit = Duration::from_secs(60);

@@ -15,6 +15,7 @@ mod machine_figures;
 mod machine_lost;
 mod machine_upgrade;
 mod machines;
+mod operator;
 mod packages;
 mod rbac;
 mod recovery;
