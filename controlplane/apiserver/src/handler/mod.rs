@@ -9,6 +9,7 @@ mod binding;
 mod budget;
 mod change;
 mod collection;
+mod components;
 mod converted_fields;
 mod create;
 mod decode;
@@ -122,6 +123,7 @@ impl Handlers {
         let (call, body) = Call::new(self.registry(), request)?;
         call.check_verb()?;
         match (call.info.subresource.as_str(), call.info.verb) {
+            ("", _) if components::is_asked(&call) => self.component_statuses(&call).await,
             ("", "get") if usage::is_measured(&call) => self.get_usage(&call).await,
             ("", "list") if usage::is_measured(&call) => self.list_usage(&call).await,
             ("", "get") => self.get(&call).await,

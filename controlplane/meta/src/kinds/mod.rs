@@ -12,6 +12,7 @@ pub mod binding;
 pub mod certificatesigningrequest;
 pub(crate) mod check;
 pub mod client_config;
+pub mod componentstatus;
 pub mod configmap;
 pub mod controllerrevision;
 pub(crate) mod cron;

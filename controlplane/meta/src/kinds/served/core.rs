@@ -17,6 +17,20 @@ pub(super) const BINDING: Kind = Kind {
     ..COMMON
 };
 
+pub(super) const COMPONENT_STATUS: Kind = Kind {
+    kind: "ComponentStatus",
+    plural: "componentstatuses",
+    singular: "componentstatus",
+    short_names: &["cs"],
+    namespaced: false,
+    verbs: &["get", "list"],
+    schema: "io.k8s.api.core.v1.ComponentStatus",
+    strategy: &kinds::componentstatus::ComponentStatus,
+    columns: kinds::componentstatus::COLUMNS,
+    deprecation: "v1 ComponentStatus is deprecated in v1.19+",
+    ..COMMON
+};
+
 pub(super) const CONFIG_MAP: Kind = Kind {
     kind: "ConfigMap",
     plural: "configmaps",

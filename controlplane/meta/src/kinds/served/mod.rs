@@ -62,6 +62,7 @@ pub(super) const COMMON: Kind = Kind {
 /// The kinds that are served, group by group in Kubernetes' order, resources by name.
 pub static KINDS: &[Kind] = &[
     core::BINDING,
+    core::COMPONENT_STATUS,
     core::CONFIG_MAP,
     core::ENDPOINTS,
     core::EVENT,
