@@ -62,7 +62,7 @@ pub(crate) enum Command {
     Ingress(Ingress),
     /// Run a node agent, or many simulated ones.
     Agent(Box<Agent>),
-    /// Make load on an etcd endpoint and measure it.
+    /// Make load on an etcd endpoint or a Kubernetes cluster and measure it.
     Bench(Box<kijabi_benches::load::Bench>),
     /// Save, look at and restore snapshots of a store.
     #[command(subcommand)]
@@ -339,6 +339,9 @@ pub(crate) struct Agent {
     /// Names of simulated nodes: this and a number.
     #[arg(long, default_value = "hollow-")]
     pub(crate) hollow_prefix: String,
+    /// NoSchedule taints of simulated nodes, as key=value, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) hollow_taints: Vec<String>,
 }
 
 /// A duration as Go writes it.

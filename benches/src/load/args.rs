@@ -116,6 +116,8 @@ pub enum Workload {
     Kubernetes(KubernetesArgs),
     /// Run the loads on an etcd and on our store in turns, and write a report.
     Compare(Box<crate::compare::Compare>),
+    /// Roll out a Deployment on hollow nodes and report throughput and the cost of each role.
+    Cluster(Box<crate::cluster::Options>),
 }
 
 impl Workload {
@@ -134,6 +136,7 @@ impl Workload {
             Self::LeaseKeepAlive => "lease-keep-alive",
             Self::Kubernetes(_) => "kubernetes",
             Self::Compare(_) => "compare",
+            Self::Cluster(_) => "cluster",
         }
     }
 }

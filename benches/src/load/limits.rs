@@ -11,7 +11,7 @@ const FILES_EACH: u64 = 2;
 const FILES_BESIDE: u64 = 128;
 
 /// Allows as many files as so many connections need.
-pub(super) fn raise(conns: usize) -> anyhow::Result<()> {
+pub(crate) fn raise(conns: usize) -> anyhow::Result<()> {
     let wanted = conns as u64 * FILES_EACH + FILES_BESIDE;
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= wanted) {

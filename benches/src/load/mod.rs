@@ -9,13 +9,13 @@ mod dial;
 mod driver;
 mod lane;
 mod latency;
-mod limits;
+pub(crate) mod limits;
 pub(crate) mod maintenance;
 mod pacer;
 pub(crate) mod probe;
 mod progress;
 pub mod report;
-mod server;
+pub(crate) mod server;
 mod session;
 mod wire;
 mod workload;
@@ -34,6 +34,9 @@ pub use report::Report;
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
     if let Workload::Compare(compare) = bench.workload {
         return crate::compare::run(*compare).await;
+    }
+    if let Workload::Cluster(options) = &bench.workload {
+        return crate::cluster::run(options, &bench.common).await;
     }
     let report = measure(&bench).await?;
     let text = if bench.common.json {

@@ -133,7 +133,7 @@ fn machine_cpu_s() -> f64 {
 }
 
 /// User and system time of a process in seconds.
-fn cpu_s(pid: u32) -> f64 {
+pub(crate) fn cpu_s(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The name, in parentheses, may hold blanks: count from behind it.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -142,7 +142,8 @@ fn cpu_s(pid: u32) -> f64 {
     (ticks(11) + ticks(12)) / rustix::param::clock_ticks_per_second() as f64
 }
 
-fn status_kib(pid: u32, name: &str) -> u64 {
+/// A size from `/proc/PID/status` in KiB.
+pub(crate) fn status_kib(pid: u32, name: &str) -> u64 {
     field(&format!("/proc/{pid}/status"), name)
 }
 

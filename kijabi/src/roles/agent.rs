@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
+use k8s_openapi::api::core::v1::Taint;
 use kijabi_agent::{Config, ServerConfig, hollow};
 use kijabi_base::tasks::Shutdown;
 
@@ -14,6 +15,11 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     if args.hollow > 0 {
         let mut config = hollow::Config::new(client, args.hollow);
         config.prefix = args.hollow_prefix;
+        config.labels = labels(&args.node_labels).context("--node-labels")?;
+        for (key, value) in labels(&args.hollow_taints).context("--hollow-taints")? {
+            let effect = "NoSchedule".to_owned();
+            config.taints.push(Taint { key, value: Some(value), effect, time_added: None });
+        }
         return Ok(hollow::run(config, shutdown).await?);
     }
     let node_name = args.node_name.unwrap_or_else(component::host_name);
@@ -24,7 +30,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     config.node_ip = args.node_ip;
     config.cluster_dns = args.cluster_dns;
     config.cluster_domain = args.cluster_domain;
-    config.labels = labels(&args.node_labels)?;
+    config.labels = labels(&args.node_labels).context("--node-labels")?;
     if let (Some(cert), Some(key), Some(client_ca)) =
         (args.tls_cert_file, args.tls_private_key_file, args.client_ca_file)
     {
@@ -39,7 +45,7 @@ fn labels(pairs: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let mut labels = BTreeMap::new();
     for pair in pairs {
         let Some((key, value)) = pair.split_once('=') else {
-            bail!("--node-labels: {pair:?} is not key=value");
+            bail!("{pair:?} is not key=value");
         };
         labels.insert(key.to_owned(), value.to_owned());
     }

@@ -39,3 +39,21 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
     assert!(report.contains("puts against clients, /s"), "how cost grows: {report}");
     assert!(chart.contains("<svg") && chart.contains("kijabi"), "{chart}");
 }
+
+#[test]
+fn a_cluster_benchmark_binds_each_pod_once_and_accounts_for_every_role() {
+    let output = Command::new(process::kijabi())
+        .args(["bench", "cluster", "--nodes=5", "--pods=40", "--json"])
+        .args(["--idle=200ms", "--warm-up=0s", "--timeout=2m"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["requests"]["create pods/binding 201"], 40, "{report}");
+    assert_eq!(report["extra_pods"], 0);
+    assert!(report["bound_per_s"].as_f64() >= report["ready_per_s"].as_f64());
+    let roles = report["roles"].as_array().unwrap();
+    let names: Vec<_> = roles.iter().filter_map(|role| role["role"].as_str()).collect();
+    assert_eq!(names, ["store", "apiserver", "scheduler", "controller-manager", "agent", "bench"]);
+    assert!(roles.iter().all(|role| role["peak_mib"].as_u64() > Some(0)), "{report}");
+}

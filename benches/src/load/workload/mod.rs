@@ -102,7 +102,7 @@ pub(super) fn of(workload: &Workload, common: &Common) -> Option<Arc<dyn Load>> 
         Workload::LeaseGrant => Arc::new(lease::Grant),
         Workload::LeaseKeepAlive => Arc::new(lease::KeepAlive),
         Workload::Kubernetes(args) => Arc::new(kubernetes::Cluster::new(args.clone(), common)),
-        Workload::Compare(_) => return None,
+        Workload::Compare(_) | Workload::Cluster(_) => return None,
     };
     Some(load)
 }

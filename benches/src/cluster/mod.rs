@@ -1,0 +1,189 @@
+//! `kijabi bench cluster`: rolls out one Deployment on hollow nodes and measures it.
+//!
+//! Without `--kubeconfig`, every role runs as a child process, so that CPU and memory can be
+//! attributed to it. All other figures come from the Kubernetes API and work on any cluster.
+
+mod observe;
+mod report;
+mod roles;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use kijabi_base::{clock, rng};
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::{Api, Client};
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::report::Report;
+use self::roles::Roles;
+use crate::load::Common;
+use crate::load::args::duration;
+
+/// Label and taint of a run's hollow nodes; the value is the run's name. They keep the run's pods
+/// off real nodes, and other pods off the hollow ones.
+const RUN_LABEL: &str = "kijabi/bench";
+const POLL: Duration = Duration::from_millis(100);
+const CLEANUP_MAX: Duration = Duration::from_secs(300);
+
+/// Flags of `kijabi bench cluster`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// Hollow nodes to start; 0 uses the nodes that the cluster of --kubeconfig has.
+    #[arg(long, default_value_t = 1_000)]
+    nodes: usize,
+    /// Replicas of the Deployment.
+    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..))]
+    pods: u32,
+    /// Measure this cluster instead of starting one. --server-pid names its local processes.
+    #[arg(long)]
+    kubeconfig: Option<PathBuf>,
+    /// Image of the pods; hollow nodes do not pull it.
+    #[arg(long, default_value = "registry.k8s.io/pause:3.10")]
+    image: String,
+    /// How long to measure the idle cluster before the rollout, after --warm-up.
+    #[arg(long, default_value = "10s", value_parser = duration)]
+    idle: Duration,
+    /// Give up after this time.
+    #[arg(long, default_value = "20m", value_parser = duration)]
+    timeout: Duration,
+    /// New directory for data and logs, which is kept; a temporary one if not given.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// The kijabi program that runs the roles; this one if not given.
+    #[arg(long)]
+    program: Option<PathBuf>,
+}
+
+/// Runs the benchmark and prints its report.
+///
+/// # Errors
+/// If a role exits, the API rejects a request, or the pods are not Ready within `--timeout`.
+pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        options.nodes > 0 || options.kubeconfig.is_some(),
+        "--nodes=0 needs --kubeconfig"
+    );
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    crate::load::limits::raise(options.nodes)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let roles = Roles::new(options, &common.server_pid)?;
+    let name = format!("bench-{:06x}", rng::below(1 << 24));
+    let report = tokio::select! {
+        report = measure(options, common, &roles, &name) => report,
+        error = roles.first_exit() => Err(error),
+        () = tokio::time::sleep(options.timeout) => Err(anyhow::anyhow!("not finished within --timeout")),
+        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
+    };
+    let printed = report.and_then(|report| {
+        let text = if common.json {
+            serde_json::to_string_pretty(&report)? + "\n"
+        } else {
+            report.to_string()
+        };
+        Ok(std::io::stdout().write_all(text.as_bytes())?)
+    });
+    let Some(kubeconfig) = &options.kubeconfig else { return printed };
+    let cleaned = tokio::time::timeout(CLEANUP_MAX, clean_up(kubeconfig, roles, &name)).await;
+    let cleaned = cleaned.unwrap_or_else(|late| Err(late.into()));
+    printed.and(cleaned.with_context(|| {
+        format!("cannot delete namespace {name} and the nodes labelled {RUN_LABEL}={name}")
+    }))
+}
+
+async fn connect(kubeconfig: &Path) -> anyhow::Result<Client> {
+    let parsed = Kubeconfig::read_from(kubeconfig)?;
+    let config =
+        kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default()).await?;
+    Ok(Client::try_from(config)?)
+}
+
+async fn measure(
+    options: &Options,
+    common: &Common,
+    roles: &Roles,
+    name: &str,
+) -> anyhow::Result<Report> {
+    let progress = |text: &str| {
+        if !common.quiet {
+            eprintln!("{text}");
+        }
+    };
+    let kubeconfig = match &options.kubeconfig {
+        Some(path) => path.clone(),
+        None => roles.start_control_plane().await?,
+    };
+    let client = connect(&kubeconfig).await?;
+    let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": name}}))?;
+    Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
+    let started = clock::now();
+    if options.nodes > 0 {
+        progress(&format!("starting {} hollow nodes", options.nodes));
+        roles.start_nodes(&kubeconfig, options.nodes, name)?;
+        observe::nodes_ready(&client, name, options.nodes).await?;
+    }
+    let nodes_ready_s = started.elapsed().as_secs_f64();
+    progress("measuring the idle cluster");
+    tokio::time::sleep(common.warm_up).await;
+    let leaders = observe::leaders(&client).await;
+    let at_rest = roles.sample();
+    tokio::time::sleep(options.idle).await;
+    let requests = observe::requests(&client).await;
+    let before = roles.sample();
+    progress(&format!("creating {} pods in namespace {name}", options.pods));
+    Api::namespaced(client.clone(), name)
+        .create(&PostParams::default(), &deployment(options, name)?)
+        .await?;
+    let rollout =
+        observe::rollout(&client, name, options.pods as usize, before.at, progress).await?;
+    let after = roles.sample();
+    let requests = report::increase(&requests, observe::requests(&client).await);
+    let leaders_after = observe::leaders(&client).await;
+    Ok(Report {
+        nodes: options.nodes,
+        pods: options.pods,
+        nodes_ready_s,
+        rollout,
+        roles: report::costs([&at_rest, &before, &after], options.pods),
+        leader_changes: leaders.iter().zip(&leaders_after).filter(|(old, new)| old != new).count(),
+        relists: report::relists(&requests),
+        requests,
+    })
+}
+
+fn deployment(options: &Options, name: &str) -> serde_json::Result<Deployment> {
+    let labels = json!({"app": "bench"});
+    let container = json!({"name": "pause", "image": options.image,
+        "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}}});
+    serde_json::from_value(json!({
+        "metadata": {"name": "bench"},
+        "spec": {
+            "replicas": options.pods,
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {
+                "containers": [container],
+                "terminationGracePeriodSeconds": 0,
+                "nodeSelector": (options.nodes > 0).then(|| json!({RUN_LABEL: name})),
+                "tolerations": [{"key": RUN_LABEL, "value": name}],
+            }},
+        },
+    }))
+}
+
+/// Deletes what the run created in an existing cluster.
+async fn clean_up(kubeconfig: &Path, roles: Roles, name: &str) -> anyhow::Result<()> {
+    // Running hollow nodes would register again.
+    drop(roles);
+    let client = connect(kubeconfig).await?;
+    Api::<Namespace>::all(client.clone()).delete(name, &DeleteParams::default()).await?;
+    let ours = ListParams::default().labels(&format!("{RUN_LABEL}={name}"));
+    Api::<Node>::all(client).delete_collection(&DeleteParams::default(), &ours).await?;
+    Ok(())
+}

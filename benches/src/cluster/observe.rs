@@ -1,0 +1,178 @@
+//! What the benchmark reads from the API. It shares the machine with the cluster, so it decodes only
+//! the fields it needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt as _;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Taint;
+use kijabi_base::clock::Instant;
+use kube::api::WatchEvent;
+use kube::{Api, Client};
+use serde::Deserialize;
+
+use super::report::Rollout;
+use super::{POLL, RUN_LABEL};
+
+/// A Pod or a Node.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    metadata: Metadata,
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Clone, Default, Deserialize)]
+struct Metadata {
+    name: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    node_name: String,
+    taints: Vec<Taint>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Deserialize)]
+struct Condition {
+    r#type: String,
+    status: String,
+}
+
+impl Object {
+    fn is_ready(&self) -> bool {
+        self.status.conditions.iter().any(|one| one.r#type == "Ready" && one.status == "True")
+    }
+}
+
+pub(super) async fn get(client: &Client, path: &str) -> anyhow::Result<String> {
+    Ok(client.request_text(http::Request::get(path).body(Vec::new())?).await?)
+}
+
+/// Watches until `is_done` returns true. After a broken watch, all objects are delivered again.
+async fn watch(
+    client: &Client,
+    path: &str,
+    mut is_done: impl FnMut(Object) -> bool,
+) -> anyhow::Result<()> {
+    loop {
+        let request = http::Request::get(path).body(Vec::new())?;
+        let events =
+            client.request_events::<Object>(request).await?;
+        let mut events = std::pin::pin!(events);
+        while let Some(Ok(event)) = events.next().await {
+            if let WatchEvent::Added(object) | WatchEvent::Modified(object) = event
+                && is_done(object)
+            {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Waits until `count` nodes of the run are Ready and have lost their startup taints.
+pub(super) async fn nodes_ready(client: &Client, run: &str, count: usize) -> anyhow::Result<()> {
+    let mut ready = BTreeSet::new();
+    let path = format!("/api/v1/nodes?watch=true&labelSelector={RUN_LABEL}%3D{run}");
+    watch(client, &path, |node| {
+        if node.is_ready() && node.spec.taints.iter().all(|taint| taint.key == RUN_LABEL) {
+            ready.insert(node.metadata.name);
+        }
+        ready.len() >= count
+    })
+    .await
+}
+
+/// Waits until `count` pods of the namespace have been Ready. Rates count from `start`.
+pub(super) async fn rollout(
+    client: &Client,
+    namespace: &str,
+    count: usize,
+    start: Instant,
+    progress: impl Fn(&str),
+) -> anyhow::Result<Rollout> {
+    // Seconds at which each pod was first seen in that state.
+    let [mut created, mut bound, mut ready]: [BTreeMap<String, f64>; 3] = Default::default();
+    let mut reported = 0.0;
+    watch(client, &format!("/api/v1/namespaces/{namespace}/pods?watch=true"), |pod| {
+        let now = start.elapsed().as_secs_f64();
+        if !pod.spec.node_name.is_empty() {
+            bound.entry(pod.metadata.name.clone()).or_insert(now);
+        }
+        if pod.is_ready() {
+            ready.entry(pod.metadata.name.clone()).or_insert(now);
+        }
+        created.entry(pod.metadata.name).or_insert(now);
+        if now - reported >= 5.0 {
+            reported = now;
+            progress(&format!(
+                "{now:.0} s: {} created, {} bound, {} Ready",
+                created.len(),
+                bound.len(),
+                ready.len()
+            ));
+        }
+        ready.len() >= count
+    })
+    .await?;
+    let rate =
+        |seen: &BTreeMap<String, f64>| count as f64 / seen.values().copied().fold(0.0, f64::max);
+    let mut startup: Vec<f64> = ready.iter().map(|(name, at)| at - created[name]).collect();
+    startup.sort_by(f64::total_cmp);
+    Ok(Rollout {
+        created_per_s: rate(&created),
+        bound_per_s: rate(&bound),
+        ready_per_s: rate(&ready),
+        startup_p50_s: startup[count / 2],
+        startup_p99_s: startup[count * 99 / 100],
+        extra_pods: created.len() - count,
+    })
+}
+
+/// Identifies the current terms of the scheduler and the controller manager, where readable.
+pub(super) async fn leaders(client: &Client) -> Vec<Option<String>> {
+    let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
+    let mut terms = Vec::new();
+    for name in ["kube-scheduler", "kube-controller-manager"] {
+        let spec = leases.get(name).await.ok().and_then(|lease| lease.spec);
+        terms.push(spec.map(|spec| format!("{:?} {:?}", spec.holder_identity, spec.acquire_time)));
+    }
+    terms
+}
+
+/// `apiserver_request_total` by "verb resource code"; empty if `/metrics` cannot be read.
+pub(super) async fn requests(client: &Client) -> BTreeMap<String, u64> {
+    parse_requests(&get(client, "/metrics").await.unwrap_or_default())
+}
+
+fn parse_requests(metrics: &str) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
+    let series = metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("apiserver_request_total{")?.split_once("} "));
+    for (labels, value) in series {
+        let labels: BTreeMap<&str, &str> =
+            labels.split(',').filter_map(|pair| pair.split_once('=')).collect();
+        let label = |name: &str| labels.get(name).map_or("", |value| value.trim_matches('"'));
+        if !label("resource").is_empty() {
+            let resource = format!("{}/{}", label("resource"), label("subresource"));
+            let key = format!(
+                "{} {} {}",
+                label("verb").to_lowercase(),
+                resource.trim_end_matches('/'),
+                label("code")
+            );
+            *counts.entry(key).or_default() += value.parse::<f64>().unwrap_or(0.0) as u64;
+        }
+    }
+    counts
+}

@@ -1,0 +1,135 @@
+//! The figures of a cluster benchmark, as text and as JSON.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use super::roles::Sample;
+
+#[derive(Serialize)]
+pub(super) struct Report {
+    pub(super) nodes: usize,
+    pub(super) pods: u32,
+    pub(super) nodes_ready_s: f64,
+    #[serde(flatten)]
+    pub(super) rollout: Rollout,
+    pub(super) roles: Vec<Cost>,
+    /// How many of scheduler and controller manager restarted or lost their lease.
+    pub(super) leader_changes: usize,
+    /// List requests during the rollout; unknown without the API server's metrics.
+    pub(super) relists: Option<u64>,
+    pub(super) requests: BTreeMap<String, u64>,
+}
+
+/// Rates count from the creation of the Deployment to its last pod reaching that state.
+#[derive(Serialize)]
+pub(super) struct Rollout {
+    pub(super) created_per_s: f64,
+    pub(super) bound_per_s: f64,
+    pub(super) ready_per_s: f64,
+    /// From a pod's creation to Ready.
+    pub(super) startup_p50_s: f64,
+    pub(super) startup_p99_s: f64,
+    /// Pods created beyond the replicas asked for.
+    pub(super) extra_pods: usize,
+}
+
+#[derive(Serialize)]
+pub(super) struct Cost {
+    role: String,
+    idle_cores: f64,
+    cpu_ms_per_pod: f64,
+    /// The same less the idle load (node heartbeats) for that time.
+    net_cpu_ms_per_pod: f64,
+    idle_mib: u64,
+    final_mib: u64,
+    peak_mib: u64,
+}
+
+/// The cost of each process, from samples before the idle period, after it, and after the rollout.
+pub(super) fn costs([rest, before, after]: [&Sample; 3], pods: u32) -> Vec<Cost> {
+    let idle_s = (before.at - rest.at).as_secs_f64();
+    let rollout_s = (after.at - before.at).as_secs_f64();
+    let per_pod = |seconds: f64| seconds.max(0.0) * 1_000.0 / f64::from(pods);
+    let processes = rest.processes.iter().zip(&before.processes).zip(&after.processes);
+    processes
+        .map(|((rest, before), after)| {
+            let idle_cores = (before.cpu_s - rest.cpu_s) / idle_s;
+            let used = after.cpu_s - before.cpu_s;
+            Cost {
+                role: after.name.clone(),
+                idle_cores,
+                cpu_ms_per_pod: per_pod(used),
+                net_cpu_ms_per_pod: per_pod(used - idle_cores * rollout_s),
+                idle_mib: before.rss_kib / 1_024,
+                final_mib: after.rss_kib / 1_024,
+                peak_mib: after.peak_kib / 1_024,
+            }
+        })
+        .collect()
+}
+
+/// The counters that grew, and by how much.
+pub(super) fn increase(
+    before: &BTreeMap<String, u64>,
+    mut after: BTreeMap<String, u64>,
+) -> BTreeMap<String, u64> {
+    after.retain(|key, count| {
+        *count = count.saturating_sub(before.get(key).copied().unwrap_or(0));
+        *count > 0
+    });
+    after
+}
+
+pub(super) fn relists(requests: &BTreeMap<String, u64>) -> Option<u64> {
+    let lists = requests.iter().filter(|(key, _)| key.starts_with("list "));
+    (!requests.is_empty()).then(|| lists.map(|(_, count)| count).sum())
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rollout = &self.rollout;
+        writeln!(
+            f,
+            "{} hollow nodes (Ready in {:.1} s), {} pods",
+            self.nodes, self.nodes_ready_s, self.pods
+        )?;
+        writeln!(
+            f,
+            "pods/s: {:.0} created, {:.0} bound, {:.0} Ready",
+            rollout.created_per_s, rollout.bound_per_s, rollout.ready_per_s
+        )?;
+        writeln!(
+            f,
+            "created to Ready: p50 {:.2} s, p99 {:.2} s",
+            rollout.startup_p50_s, rollout.startup_p99_s
+        )?;
+        let relists = self.relists.map_or("unknown".to_owned(), |count| count.to_string());
+        writeln!(
+            f,
+            "leader changes: {}, relists: {relists}, extra pods: {}\n",
+            self.leader_changes, rollout.extra_pods
+        )?;
+        writeln!(
+            f,
+            "{:20}idle cores CPU ms/pod  less idle   idle MiB  final MiB   peak MiB",
+            "role"
+        )?;
+        for cost in &self.roles {
+            writeln!(
+                f,
+                "{:19}{:11.2}{:11.2}{:11.2}{:11}{:11}{:11}",
+                cost.role,
+                cost.idle_cores,
+                cost.cpu_ms_per_pod,
+                cost.net_cpu_ms_per_pod,
+                cost.idle_mib,
+                cost.final_mib,
+                cost.peak_mib
+            )?;
+        }
+        writeln!(f, "\nrequests during the rollout")?;
+        self.requests.iter().try_for_each(|(what, count)| writeln!(f, "{count:8} {what}"))
+    }
+}

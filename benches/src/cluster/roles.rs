@@ -1,0 +1,226 @@
+//! The processes under measurement. Children are killed when `Roles` is dropped.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::Context as _;
+use kijabi_base::clock::{self, Instant};
+use parking_lot::Mutex;
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+use serde_json::json;
+
+use super::{Options, POLL, RUN_LABEL, connect, observe};
+use crate::load::server::{cpu_s, status_kib};
+
+pub(super) struct Roles {
+    program: PathBuf,
+    directory: PathBuf,
+    children: Mutex<Vec<(&'static str, Child)>>,
+    foreign: Vec<u32>,
+    _temporary: tempfile::TempDir,
+}
+
+/// Resource usage of all processes at one time.
+pub(super) struct Sample {
+    pub(super) at: Instant,
+    pub(super) processes: Vec<Usage>,
+}
+
+pub(super) struct Usage {
+    pub(super) name: String,
+    pub(super) cpu_s: f64,
+    pub(super) rss_kib: u64,
+    pub(super) peak_kib: u64,
+}
+
+impl Roles {
+    /// Starts nothing yet. `foreign` processes are measured, too.
+    pub(super) fn new(options: &Options, foreign: &[u32]) -> anyhow::Result<Self> {
+        let temporary = tempfile::tempdir()?;
+        let directory = options.data_dir.clone().unwrap_or_else(|| temporary.path().join("data"));
+        let made = std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700)
+            .create(&directory);
+        made.with_context(|| format!("cannot create {}", directory.display()))?;
+        Ok(Self {
+            program: options
+                .program
+                .as_ref()
+                .map_or_else(std::env::current_exe, fs::canonicalize)
+                .context("cannot find the kijabi program")?,
+            directory: directory.canonicalize()?,
+            children: Mutex::default(),
+            foreign: foreign.to_vec(),
+            _temporary: temporary,
+        })
+    }
+
+    /// Starts store, API server, scheduler and controllers. Returns an administrator's kubeconfig.
+    pub(super) async fn start_control_plane(&self) -> anyhow::Result<PathBuf> {
+        let free = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
+        let (peer, port) = (free[0].local_addr()?, free[1].local_addr()?.port());
+        drop(free);
+        let store = format!("unix://{}", self.directory.join("store.sock").display());
+        self.start(
+            "store",
+            &[
+                "--data-dir=store",
+                "--listen-client-urls",
+                &store,
+                "--advertise-client-urls",
+                &store,
+                &format!("--listen-peer-urls=http://{peer}"),
+            ],
+        )?;
+        self.wait_for_file("store.sock").await;
+        self.start(
+            "apiserver",
+            &[
+                "--etcd-servers",
+                &store,
+                "--bind-address=127.0.0.1",
+                &format!("--secure-port={port}"),
+                "--admin-kubeconfig=admin.conf",
+            ],
+        )?;
+        self.wait_for_file("admin.conf").await;
+        let admin = self.kubeconfig("bench.conf", port, "bench", Some("system:masters"))?;
+        let client = connect(&admin).await?;
+        while observe::get(&client, "/readyz").await.is_err() {
+            tokio::time::sleep(POLL).await;
+        }
+        self.kubeconfig("scheduler.conf", port, "system:kube-scheduler", None)?;
+        self.start("scheduler", &["--kubeconfig=scheduler.conf"])?;
+        self.kubeconfig("controllers.conf", port, "system:kube-controller-manager", None)?;
+        self.start(
+            "controller-manager",
+            &[
+                "--kubeconfig=controllers.conf",
+                "--root-ca-file=pki/ca.crt",
+                "--cluster-cidr=10.128.0.0/9",
+            ],
+        )?;
+        while observe::leaders(&client).await.contains(&None) {
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(admin)
+    }
+
+    pub(super) fn start_nodes(
+        &self,
+        kubeconfig: &Path,
+        count: usize,
+        run: &str,
+    ) -> anyhow::Result<()> {
+        self.start(
+            "agent",
+            &[
+                &format!("--kubeconfig={}", kubeconfig.canonicalize()?.display()),
+                &format!("--hollow={count}"),
+                &format!("--hollow-prefix={run}-"),
+                &format!("--node-labels={RUN_LABEL}={run}"),
+                &format!("--hollow-taints={RUN_LABEL}={run}"),
+            ],
+        )
+    }
+
+    /// Resolves when a child exits, with the last line of its log.
+    pub(super) async fn first_exit(&self) -> anyhow::Error {
+        loop {
+            tokio::time::sleep(POLL).await;
+            for (role, child) in self.children.lock().iter_mut() {
+                if let Ok(Some(status)) = child.try_wait() {
+                    let log = fs::read_to_string(self.log(role)).unwrap_or_default();
+                    let last = log.lines().last().unwrap_or_default();
+                    return anyhow::anyhow!("{role} ended ({status}): {last}");
+                }
+            }
+        }
+    }
+
+    pub(super) fn sample(&self) -> Sample {
+        let usage = |name: &str, pid| Usage {
+            name: name.to_owned(),
+            cpu_s: cpu_s(pid),
+            rss_kib: status_kib(pid, "VmRSS:"),
+            peak_kib: status_kib(pid, "VmHWM:"),
+        };
+        let mut processes: Vec<Usage> =
+            self.children.lock().iter().map(|(role, child)| usage(role, child.id())).collect();
+        for pid in &self.foreign {
+            let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+            processes.push(usage(name.trim(), *pid));
+        }
+        processes.push(usage("bench", std::process::id()));
+        Sample { at: clock::now(), processes }
+    }
+
+    fn log(&self, role: &str) -> PathBuf {
+        self.directory.join(format!("{role}.log"))
+    }
+
+    fn start(&self, role: &'static str, arguments: &[&str]) -> anyhow::Result<()> {
+        let log = File::create(self.log(role))?;
+        let child = Command::new(&self.program)
+            .arg(role)
+            .args(arguments)
+            .current_dir(&self.directory)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .with_context(|| format!("cannot start {role}"))?;
+        self.children.lock().push((role, child));
+        Ok(())
+    }
+
+    async fn wait_for_file(&self, name: &str) {
+        while !self.directory.join(name).exists() {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Writes a kubeconfig for `user`, so that authorization and flow control apply as in production.
+    fn kubeconfig(
+        &self,
+        file: &str,
+        port: u16,
+        user: &str,
+        group: Option<&str>,
+    ) -> anyhow::Result<PathBuf> {
+        let ca = self.directory.join("pki/ca.crt");
+        let ca_key = KeyPair::from_pem(&fs::read_to_string(ca.with_extension("key"))?)?;
+        let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(&ca)?, ca_key)?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, user);
+        if let Some(group) = group {
+            params.distinguished_name.push(DnType::OrganizationName, group);
+        }
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate()?;
+        let path = self.directory.join(file);
+        let (cert_file, key_file) = (path.with_extension("crt"), path.with_extension("key"));
+        fs::write(&cert_file, params.signed_by(&key, &issuer)?.pem())?;
+        fs::write(&key_file, key.serialize_pem())?;
+        let config = json!({
+            "current-context": "bench",
+            "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
+            "clusters": [{"name": "bench", "cluster":
+                {"server": format!("https://127.0.0.1:{port}"), "certificate-authority": ca}}],
+            "users": [{"name": "bench", "user":
+                {"client-certificate": cert_file, "client-key": key_file}}],
+        });
+        fs::write(&path, format!("{config:#}"))?;
+        Ok(path)
+    }
+}
+
+impl Drop for Roles {
+    fn drop(&mut self) {
+        for (_, child) in self.children.get_mut().iter_mut().rev() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
