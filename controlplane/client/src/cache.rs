@@ -78,7 +78,7 @@ type Subscriber<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
 struct Index<K> {
     name: &'static str,
     values_of: IndexFn<K>,
-    entries: BTreeMap<String, BTreeSet<Key>>,
+    entries: BTreeMap<String, BTreeMap<Key, Arc<K>>>,
 }
 
 struct Inner<K> {
@@ -162,8 +162,7 @@ impl<K: Resource + 'static> Cache<K> {
         let Some(index) = inner.indexes.iter().find(|index| index.name == name) else {
             return Vec::new();
         };
-        let Some(keys) = index.entries.get(value) else { return Vec::new() };
-        keys.iter().filter_map(|key| inner.objects.get(key).cloned()).collect()
+        index.entries.get(value).map(|found| found.values().cloned().collect()).unwrap_or_default()
     }
 
     /// How many objects there are.
@@ -253,7 +252,7 @@ impl<K> Inner<K> {
             let after = (index.values_of)(&object);
             index.leave(&key, before.iter().filter(|value| !after.contains(value)));
             for value in after {
-                index.entries.entry(value).or_default().insert(key.clone());
+                index.entries.entry(value).or_default().insert(key.clone(), object.clone());
             }
         }
         old
@@ -313,7 +312,10 @@ where
     while let Some(event) = events.next().await {
         match event {
             Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(object)) => listed.push(object),
+            Ok(Event::InitApply(mut object)) => {
+                object.meta_mut().managed_fields = None;
+                listed.push(object);
+            }
             Ok(Event::InitDone) => {
                 failures = 0;
                 cache.replace(std::mem::take(&mut listed));

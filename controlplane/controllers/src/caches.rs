@@ -230,7 +230,8 @@ impl Watched for StorageClass {
 impl Watched for ReplicaSet {
     const NAME: &'static str = "controllers-replicasets";
 
-    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[("owner", controller_uid)];
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] =
+        &[("owner", controller_uid), ("orphan", orphan_namespace)];
 }
 
 impl Watched for Deployment {

@@ -59,6 +59,10 @@ pub(crate) async fn claim_by<O: Object, K: Object>(
     let (mut owned, mut may_adopt, none) = (Vec::new(), None, BTreeMap::new());
     for object in candidates {
         let meta = object.meta();
+        // An owner reference cannot cross namespaces, whatever uid it names.
+        if meta.namespace != owner.meta().namespace {
+            continue;
+        }
         let name = meta.name.as_deref().unwrap_or_default();
         let uid = meta.uid.as_deref().unwrap_or_default();
         let matches = selects(meta.labels.as_ref().unwrap_or(&none));

@@ -20,3 +20,9 @@ pub(crate) const SLOW_START: usize = 1;
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
 /// How long a controller waits to see what it created or deleted before it looks again.
 pub(crate) const EXPECTATION: Duration = Duration::from_secs(5 * 60);
+/// A pass that computes for less than this may be repeated at once.
+pub(crate) const CHEAP_PASS: Duration = Duration::from_micros(500);
+/// After a more expensive pass, the key rests for this multiple of the time it took.
+pub(crate) const REST_FACTOR: u32 = 16;
+/// The longest such rest.
+pub(crate) const REST_MAX: Duration = Duration::from_secs(1);

@@ -15,8 +15,8 @@ pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
 use parking_lot::Mutex;
 
-use crate::Context;
 use crate::caches::Inputs;
+use crate::{Context, limits};
 
 /// Why a pass ended early.
 #[derive(Debug, thiserror::Error)]
@@ -98,8 +98,8 @@ async fn work<R: Reconcile>(
 ) {
     loop {
         let key = queue.next().await;
-        let outcome = controller.reconcile(&key).await;
-        queue.done(&key);
+        let (outcome, busy) = longest_poll(controller.reconcile(&key)).await;
+        release(&queue, &key, busy);
         match outcome {
             Ok(again) => {
                 let failures = queue.forget(&key);
@@ -122,6 +122,37 @@ async fn work<R: Reconcile>(
             }
         }
     }
+}
+
+/// Runs `future` and measures its longest stretch of computing without a wait.
+async fn longest_poll<T>(future: impl Future<Output = T>) -> (T, Duration) {
+    let mut future = std::pin::pin!(future);
+    let mut longest = Duration::ZERO;
+    let output = std::future::poll_fn(|context| {
+        let start = clock::now();
+        let polled = future.as_mut().poll(context);
+        longest = longest.max(start.elapsed());
+        polled
+    })
+    .await;
+    (output, longest)
+}
+
+/// Ends a pass; an expensive key rests before its next one. A pass reads all pods of an owner and
+/// each pod's change asks for a pass, so without batching a rollout would take quadratic time.
+fn release<K: Ord + Clone + Send + Sync + 'static>(
+    queue: &Arc<WorkQueue<K>>,
+    key: &K,
+    busy: Duration,
+) {
+    if busy < limits::CHEAP_PASS {
+        return queue.done(key);
+    }
+    let (queue, key) = (queue.clone(), key.clone());
+    tasks::spawn("rest", async move {
+        tokio::time::sleep((busy * limits::REST_FACTOR).min(limits::REST_MAX)).await;
+        queue.done(&key);
+    });
 }
 
 /// When a controller last complained, and how often it held back since.
@@ -187,5 +218,17 @@ mod tests {
         }
         shutdown.trigger();
         worker.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expensive_key_rests_without_delaying_others_or_losing_changes() {
+        let queue = Arc::new(WorkQueue::new());
+        queue.add("large");
+        let start = clock::now();
+        release(&queue, &queue.next().await, Duration::from_secs(9));
+        queue.add("large");
+        queue.add("small");
+        assert_eq!((queue.next().await, start.elapsed()), ("small", Duration::ZERO));
+        assert_eq!((queue.next().await, start.elapsed()), ("large", limits::REST_MAX));
     }
 }

@@ -77,13 +77,13 @@ impl Recorder {
     /// Starts the sending task; `component` is what users see under "From".
     pub fn spawn(
         client: Client,
-        component: &'static str,
+        component: &str,
         instance: String,
         api: EventApi,
         shutdown: Shutdown,
     ) -> Self {
         let (notes, queue) = mpsc::channel(limits::EVENT_QUEUE_MAX);
-        let sender = Arc::new(Sender { client, component, instance, api });
+        let sender = Arc::new(Sender { client, component: component.to_owned(), instance, api });
         tasks::spawn_until("events", shutdown, send_all(sender, queue));
         Self { notes, dropped: Arc::default() }
     }
@@ -129,7 +129,7 @@ pub fn reference_to<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReferenc
 
 struct Sender {
     client: Client,
-    component: &'static str,
+    component: String,
     instance: String,
     api: EventApi,
 }
@@ -186,8 +186,8 @@ impl Sender {
             reason: Some(action.note.reason.to_owned()),
             message: Some(action.note.message.clone()),
             type_: Some(action.note.kind.as_str().to_owned()),
-            source: Some(EventSource { component: Some(self.component.to_owned()), host: None }),
-            reporting_component: Some(self.component.to_owned()),
+            source: Some(EventSource { component: Some(self.component.clone()), host: None }),
+            reporting_component: Some(self.component.clone()),
             reporting_instance: Some(String::new()),
             first_timestamp: Some(whole_seconds(action.first_at)),
             last_timestamp: Some(now_time()),
@@ -220,7 +220,7 @@ impl Sender {
             event_time: Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(
                 action.first_at,
             )),
-            reporting_controller: Some(self.component.to_owned()),
+            reporting_controller: Some(self.component.clone()),
             reporting_instance: Some(self.instance.clone()),
             series,
             ..SeriesEvent::default()

@@ -56,7 +56,9 @@ impl Reconcile for Deployments {
             return Ok(None);
         }
         let namespace = deployment.metadata.namespace.as_deref().unwrap_or_default();
-        let candidates = self.replica_sets.in_namespace(namespace);
+        let mut candidates = self.replica_sets.indexed("orphan", namespace);
+        let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
+        candidates.extend(self.replica_sets.indexed("owner", uid));
         let selects = |labels: &BTreeMap<String, String>| selector.matches(labels);
         let owned =
             claims::claim(&self.client, &*deployment, candidates, selects, |_| true).await?;

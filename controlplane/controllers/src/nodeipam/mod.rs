@@ -5,7 +5,6 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,15 +16,18 @@ use kube::api::{Api, Patch, PatchParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use self::plan::Allocator;
 pub(crate) use self::plan::Range;
 use crate::worker::{Error, Reconcile, ignore_not_found};
-use crate::{Context, worker};
+use crate::{Context, limits, worker};
+
+/// How often a node without a range tries again. Each attempt is an event.
+const EXHAUSTED_RETRY: Duration = Duration::from_secs(60);
 
 struct NodeIpam {
     client: Client,
-    range: Range,
     nodes: Arc<Cache<Node>>,
-    handed_out: Mutex<BTreeMap<String, String>>,
+    allocator: Arc<Mutex<Allocator>>,
     events: Recorder,
 }
 
@@ -33,16 +35,23 @@ struct NodeIpam {
 pub(crate) fn start(context: &Context, range: Range) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
+    let allocator = Arc::new(Mutex::new(Allocator::new(range)));
+    let known = allocator.clone();
+    caches.of::<Node>().subscribe(move |change| {
+        if let Some(node) = change.new.as_deref()
+            && let Some(cidr) = range_of(node)
+        {
+            known.lock().occupy(&Key::of(node).name, cidr);
+        }
+    });
     caches.of::<Node>().feed(&queue);
     let controller = Arc::new(NodeIpam {
         client: context.client.clone(),
-        range,
         nodes: caches.of::<Node>(),
-        handed_out: Mutex::default(),
+        allocator,
         events: context.recorder("cidrAllocator"),
     });
-    // One worker: ranges are handed out one at a time.
-    worker::spawn(context, caches, controller, queue, 1);
+    worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
 fn range_of(node: &Node) -> Option<&str> {
@@ -55,30 +64,17 @@ impl Reconcile for NodeIpam {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(node) = self.nodes.get(key) else {
-            self.handed_out.lock().remove(&key.name);
+            self.allocator.lock().release(&key.name);
             return Ok(None);
         };
         if range_of(&node).is_some() {
-            self.handed_out.lock().remove(&key.name);
             return Ok(None);
         }
-        let range = {
-            let mut handed_out = self.handed_out.lock();
-            let nodes = self.nodes.all();
-            let taken = nodes.iter().filter_map(|node| range_of(node));
-            let taken = taken.chain(handed_out.values().map(String::as_str));
-            let range = match handed_out.get(&key.name) {
-                Some(range) => Some(range.clone()),
-                None => self.range.next_free(taken),
-            };
-            range.inspect(|range| {
-                handed_out.insert(key.name.clone(), range.clone());
-            })
-        };
+        let range = self.allocator.lock().allocate(&key.name);
         let Some(range) = range else {
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.events.note(&*node, EventType::Normal, "CIDRNotAvailable", "", message);
-            return Err(Error::NotYet("no pod address range is left".to_owned()));
+            return Ok(Some(EXHAUSTED_RETRY));
         };
         let api: Api<Node> = Api::all(self.client.clone());
         let patch = Patch::Strategic(json!({"spec": {"podCIDR": range, "podCIDRs": [range]}}));

@@ -3,7 +3,7 @@
 //! Owns: which /24 is next. Must not know: nodes. A newcomer's trap: a range outside the cluster's, set
 //! by hand on a node, takes nothing away from it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// Bits of a node's range.
@@ -34,27 +34,91 @@ impl Range {
         (bits <= NODE_BITS).then_some(Self { base, bits })
     }
 
-    /// The lowest node range that overlaps none of the taken ones.
-    pub(crate) fn next_free<'a>(self, taken: impl Iterator<Item = &'a str>) -> Option<String> {
-        let count = 1_u32 << (NODE_BITS - self.bits);
-        let size = 1_u32 << (32 - NODE_BITS);
-        let mut used = BTreeSet::new();
-        for (base, bits) in taken.filter_map(parse) {
-            let last = base | (u32::MAX.checked_shr(bits).unwrap_or(0));
-            let first = base.max(self.base);
-            let end = last.min(self.base + (count * (size - 1)) + count - 1);
-            if first <= end {
-                used.extend((first - self.base) / size..=(end - self.base) / size);
+    /// The numbers of the node ranges that `cidr` overlaps.
+    fn overlapped(self, cidr: &str) -> std::ops::Range<u32> {
+        let Some((base, bits)) = parse(cidr) else { return 0..0 };
+        let last = |base: u32, bits: u32| base | u32::MAX.checked_shr(bits).unwrap_or(0);
+        let (first, last) = (base.max(self.base), last(base, bits).min(last(self.base, self.bits)));
+        let number = |address: u32| (address - self.base) >> (32 - NODE_BITS);
+        if first <= last { number(first)..number(last) + 1 } else { 0..0 }
+    }
+}
+
+/// Which node has which part of the cluster's range.
+pub(crate) struct Allocator {
+    range: Range,
+    by_node: BTreeMap<String, String>,
+    /// How many nodes overlap each node range in use, by its number.
+    used: BTreeMap<u32, u32>,
+}
+
+impl Allocator {
+    pub(crate) fn new(range: Range) -> Self {
+        Self { range, by_node: BTreeMap::new(), used: BTreeMap::new() }
+    }
+
+    /// Records the range that a node has.
+    pub(crate) fn occupy(&mut self, node: &str, cidr: &str) {
+        self.release(node);
+        self.by_node.insert(node.to_owned(), cidr.to_owned());
+        for number in self.range.overlapped(cidr) {
+            *self.used.entry(number).or_default() += 1;
+        }
+    }
+
+    /// Frees the range of a node.
+    pub(crate) fn release(&mut self, node: &str) {
+        let Some(cidr) = self.by_node.remove(node) else { return };
+        for number in self.range.overlapped(&cidr) {
+            if let Some(users @ 2..) = self.used.remove(&number) {
+                self.used.insert(number, users - 1);
             }
         }
-        let index = (0..count).find(|index| !used.contains(index))?;
-        Some(format!("{}/{NODE_BITS}", Ipv4Addr::from(self.base + index * size)))
+    }
+
+    /// The node's range; the lowest free one if it has none yet.
+    pub(crate) fn allocate(&mut self, node: &str) -> Option<String> {
+        if let Some(cidr) = self.by_node.get(node) {
+            return Some(cidr.clone());
+        }
+        let number =
+            self.used.keys().zip(0..).take_while(|(used, at)| **used == *at).count() as u32;
+        if number >= 1 << (NODE_BITS - self.range.bits) {
+            return None;
+        }
+        let base = Ipv4Addr::from(self.range.base + (number << (32 - NODE_BITS)));
+        let cidr = format!("{base}/{NODE_BITS}");
+        self.occupy(node, &cidr);
+        Some(cidr)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Range {
+        fn next_free<'a>(self, taken: impl Iterator<Item = &'a str>) -> Option<String> {
+            let mut allocator = Allocator::new(self);
+            for cidr in taken {
+                allocator.occupy(cidr, cidr);
+            }
+            allocator.allocate("new")
+        }
+    }
+
+    #[test]
+    fn a_range_is_free_when_its_last_user_is_gone() {
+        let mut allocator = Allocator::new(Range::parse("10.0.0.0/24").unwrap());
+        let only = Some("10.0.0.0/24".to_owned());
+        assert_eq!(allocator.allocate("a"), only);
+        assert_eq!(allocator.allocate("a"), only, "a retry gets the same range");
+        allocator.occupy("b", "10.0.0.128/25");
+        allocator.release("a");
+        assert_eq!(allocator.allocate("c"), None);
+        allocator.release("b");
+        assert_eq!(allocator.allocate("c"), only);
+    }
 
     #[test]
     fn the_lowest_free_range_is_next() {

@@ -42,7 +42,9 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
         let worth = |pod: &Pod| !is_over(pod);
         let owned = claim_pods(&self.control.client, &*owner, &self.pods, worth).await?;
         let mut failure = None;
-        if is_caught_up && let Some(step) = plan::plan(set, &owned, &self.related(set), now()) {
+        let may_shrink = owned.len() > plan::replicas_of(set).max(0) as usize;
+        let related = if may_shrink { self.related(set) } else { Vec::new() };
+        if is_caught_up && let Some(step) = plan::plan(set, &owned, &related, now()) {
             failure = self.carry_out(step, &owner, set).await;
         }
         let status = plan::status(set, &owned, failure.as_ref(), now());
