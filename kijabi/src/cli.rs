@@ -241,9 +241,12 @@ pub(crate) struct Apiserver {
 
 #[derive(Args, Debug)]
 pub(crate) struct Scheduler {
-    /// How to reach the API server, and as whom.
+    /// How to reach the API server, and as whom; clientConnection.kubeconfig of --config if not given.
+    #[arg(long, required_unless_present = "config")]
+    pub(crate) kubeconfig: Option<PathBuf>,
+    /// A KubeSchedulerConfiguration: profiles, plugin arguments, extenders, leader election.
     #[arg(long)]
-    pub(crate) kubeconfig: PathBuf,
+    pub(crate) config: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

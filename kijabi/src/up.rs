@@ -168,6 +168,7 @@ async fn start_clients(
 ) -> anyhow::Result<()> {
     let identity = node_name.to_owned();
     let options = kijabi_scheduler::Options {
+        config: component::scheduler_config_in(data)?,
         client: component::client(&pki.component_kubeconfig("system:kube-scheduler", None)?)
             .await?,
         identity: identity.clone(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::node::Node;
-use crate::plugins::{FILTERS, volume_binding};
+use crate::plugins::volume_binding;
 use crate::pod::PodInfo;
 
 /// All filters for one pod.
@@ -32,8 +32,10 @@ impl std::fmt::Debug for Check<'_> {
 impl<'a> Check<'a> {
     /// Prepares the filters that `pod` concerns.
     pub fn prepare(pod: &'a PodInfo, cluster: &mut Cluster) -> Self {
-        let barred = volume_binding::barred(pod, &cluster.storage);
-        let filters = FILTERS.iter().filter_map(|prepare| prepare(pod, cluster)).collect();
+        let barred = volume_binding::barred(pod, &cluster.storage)
+            .filter(|_| pod.profile.filters_with("VolumeBinding"));
+        let filters =
+            pod.profile.filters.iter().filter_map(|(_, prepare)| prepare(pod, cluster)).collect();
         Self { pod, filters, barred, promised: cluster.promised_before(pod) }
     }
 

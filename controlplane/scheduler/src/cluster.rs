@@ -4,7 +4,7 @@
 //! plugins. A newcomer's trap: an assumed pod counts at once, before the API has heard of it;
 //! otherwise the next pod would be given the same room.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
@@ -14,9 +14,11 @@ use crate::budgets::Budgets;
 use crate::groups::{Owners, Services};
 use crate::limits;
 use crate::node::Node;
+use crate::plugins::image_locality::Images;
 use crate::pod::PodInfo;
 use crate::selector::Labels;
 use crate::storage::Storage;
+use crate::topology::Topology;
 
 /// Where a node stands in the picture.
 pub type Slot = usize;
@@ -53,7 +55,12 @@ pub struct Cluster {
     counters: Vec<Counter>,
     uses: u64,
     anti_affine_pods: usize,
-    affine_pods: usize,
+    /// Nodes with pods that have affinity terms.
+    affine_slots: BTreeSet<Slot>,
+    /// By topology key; cleared when a node changes.
+    topologies: BTreeMap<String, Arc<Topology>>,
+    /// Which nodes have which images.
+    pub images: Images,
     /// The labels of the namespaces, for affinity terms that select by them.
     pub namespaces: BTreeMap<String, Labels>,
     /// The selectors of Services.
@@ -83,6 +90,10 @@ impl Cluster {
         let Some(known) = self.nodes[slot].as_mut() else { return false };
         let changed = known.update(node);
         self.order_is_stale |= changed;
+        if changed {
+            self.topologies.clear();
+        }
+        self.images.set(slot, Some(node));
         changed
     }
 
@@ -92,6 +103,8 @@ impl Cluster {
         if let Some(node) = self.nodes[slot].as_mut() {
             node.present = false;
         }
+        self.topologies.clear();
+        self.images.set(slot, None);
         self.order_is_stale = true;
         self.forget_if_empty(slot);
     }
@@ -120,7 +133,9 @@ impl Cluster {
         let slot = placement.slot;
         if let Some(pod) = self.nodes[slot].as_mut().and_then(|node| node.remove_pod(uid)) {
             self.anti_affine_pods -= usize::from(pod.pod_affinity.has_required_anti());
-            self.affine_pods -= usize::from(pod.pod_affinity.has_any());
+            if self.node(slot).affine_pods == 0 {
+                self.affine_slots.remove(&slot);
+            }
             self.count(&pod, slot, false);
         }
         self.forget_if_empty(slot);
@@ -207,9 +222,20 @@ impl Cluster {
         self.anti_affine_pods > 0
     }
 
-    /// Whether any pod says anything about being near others or not.
-    pub fn has_affine_pods(&self) -> bool {
-        self.affine_pods > 0
+    /// The nodes with pods that have affinity or anti-affinity terms.
+    pub fn affine_slots(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.affine_slots.iter().copied()
+    }
+
+    /// The domains of the node label `key`; valid until a node changes.
+    pub fn topology(&mut self, key: &str) -> Arc<Topology> {
+        if self.topologies.len() >= limits::TOPOLOGIES_MAX {
+            self.topologies.clear();
+        }
+        self.topologies
+            .entry(key.to_owned())
+            .or_insert_with(|| Arc::new(Topology::of(key, &self.nodes)))
+            .clone()
     }
 
     /// All nodes that have pods or a Node object.
@@ -261,7 +287,9 @@ impl Cluster {
         let slot = self.slot_of(node);
         self.placements.insert(pod.uid.clone(), Placement { slot, assumed });
         self.anti_affine_pods += usize::from(pod.pod_affinity.has_required_anti());
-        self.affine_pods += usize::from(pod.pod_affinity.has_any());
+        if pod.pod_affinity.has_any() {
+            self.affine_slots.insert(slot);
+        }
         self.count(&pod, slot, true);
         if let Some(node) = self.nodes[slot].as_mut() {
             node.add_pod(pod);
@@ -284,7 +312,8 @@ impl Cluster {
         if let Some(&slot) = self.by_name.get(name) {
             return slot;
         }
-        let free = self.nodes.iter().position(Option::is_none);
+        let has_gaps = self.by_name.len() < self.nodes.len();
+        let free = if has_gaps { self.nodes.iter().position(Option::is_none) } else { None };
         let slot = free.unwrap_or(self.nodes.len());
         if free.is_none() {
             self.nodes.push(None);

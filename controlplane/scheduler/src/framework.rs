@@ -16,6 +16,8 @@ pub const SCORE_MAX: i64 = 100;
 /// The plugins that can refuse a node, by their Kubernetes names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plugin {
+    /// Any of the configured extenders.
+    Extender,
     /// Cordoned nodes.
     NodeUnschedulable,
     /// `spec.nodeName`.
@@ -43,7 +45,7 @@ pub enum Plugin {
 }
 
 /// A set of plugins.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PluginSet(u16);
 
 impl PluginSet {
@@ -96,6 +98,10 @@ pub enum Reason {
     Taint,
     /// Its labels are not what the pod requires.
     Affinity,
+    /// Its labels are not what the profile's `addedAffinity` requires.
+    EnforcedAffinity,
+    /// An extender did not accept it.
+    Extender,
     /// The pod's affinity names other nodes.
     NotNamed,
     /// A port is taken.
@@ -182,9 +188,6 @@ pub trait Filter {
 
 /// A score prepared for one pod and the nodes that passed the filters.
 pub trait Score {
-    /// How much it counts.
-    fn weight(&self) -> i64;
-
     /// How good the node at `slot` is; brought to 0..=100 by [`Self::normalize`].
     fn score(&self, view: View<'_>, slot: Slot) -> i64;
 
@@ -214,7 +217,8 @@ impl fmt::Display for Reason {
             Self::NodeName => "node(s) didn't match the requested node name",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Affinity => "node(s) didn't match Pod's node affinity/selector",
-            Self::NotNamed => "node(s) didn't satisfy plugin(s) [NodeAffinity]",
+            Self::EnforcedAffinity => "node(s) didn't match scheduler-enforced node affinity",
+Self::Extender => "node(s) were not accepted by an extender", Self::NotNamed => "node(s) didn't satisfy plugin(s) [NodeAffinity]",
             Self::Ports => "node(s) didn't have free ports for the requested pod ports",
             Self::Short(_) => "Insufficient resources",
             Self::VolumeInUse => {

@@ -7,9 +7,13 @@
 pub mod budgets;
 pub mod check;
 pub mod cluster;
+pub mod config;
+mod extender;
 pub mod framework;
 pub mod groups;
+mod hints;
 pub mod limits;
+mod metrics;
 pub mod node;
 pub mod plugins;
 pub mod pod;
@@ -21,12 +25,18 @@ pub mod schedule;
 pub mod storage;
 #[cfg(test)]
 mod testing;
+pub mod topology;
 mod volumes;
 mod watch;
+
+use std::sync::Arc;
 
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::election::Election;
 pub use kijabi_client::node_selector as selector;
+
+pub use self::config::Config;
+use self::extender::Extender;
 
 /// What the scheduler needs to run.
 #[derive(Clone)]
@@ -35,6 +45,8 @@ pub struct Options {
     pub client: kube::Client,
     /// Who we are in the leader election: unique among schedulers.
     pub identity: String,
+    /// Profiles, extenders and leader election.
+    pub config: Config,
 }
 
 impl std::fmt::Debug for Options {
@@ -49,6 +61,9 @@ pub enum Error {
     /// The identity is empty, so that leaders could not be told apart.
     #[error("the scheduler needs an identity for its leader election")]
     NoIdentity,
+    /// The URL, timeout or TLS settings of the extender at this index cannot be used.
+    #[error("extenders[{0}]: {1}")]
+    Extender(usize, String),
 }
 
 /// Runs the scheduler until `shutdown`: waits to be leader, places pods while it is.
@@ -56,12 +71,23 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }
+    let mut extenders = Vec::new();
+    for (at, spec) in options.config.extenders.iter().enumerate() {
+        let extender = Extender::new(spec.clone()).await;
+        extenders.push(extender.map_err(|error| Error::Extender(at, error.to_string()))?);
+    }
+    let extenders: Arc<[Extender]> = extenders.into();
+    let lease = options.config.election.clone();
+    if !lease.leader_elect {
+        run::run_term(options, extenders, shutdown).await;
+        return Ok(());
+    }
     let election = Election {
         client: options.client.clone(),
-        namespace: "kube-system",
-        name: "kube-scheduler",
+        namespace: lease.resource_namespace.leak(),
+        name: lease.resource_name.leak(),
         identity: options.identity.clone(),
     };
-    election.run(&shutdown, |term| run::run_term(options.clone(), term)).await;
+    election.run(&shutdown, |term| run::run_term(options.clone(), extenders.clone(), term)).await;
     Ok(())
 }

@@ -23,3 +23,15 @@ pub const NODES_TO_FIND_MIN: usize = 100;
 pub const PREEMPTION_CANDIDATES_MIN: usize = 100;
 /// Counters of pods by label selector kept up to date for topology spreading.
 pub const COUNTERS_MAX: usize = 256;
+/// Node labels whose domains are kept numbered.
+pub const TOPOLOGIES_MAX: usize = 64;
+/// How long a call to an extender may take unless `httpTimeout` says otherwise.
+pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of an extender's response, which may hold whole Node objects.
+pub const EXTENDER_RESPONSE_MAX: usize = 64 << 20;
+/// Characters of an extender's reason that are shown.
+pub const EXTENDER_REASON_MAX: usize = 512;
+/// Bytes of an event's note that the API accepts.
+pub const NOTE_MAX: usize = 1_024;
+/// How often the condition of an unscheduled pod is written before giving up.
+pub const STATUS_WRITE_ATTEMPTS: usize = 3;

@@ -5,12 +5,15 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{
+    NodeAffinity, Pod, PodSpec, Toleration, TopologySpreadConstraint,
+};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::Key;
 use kijabi_client::volumes::claim_name;
 use kube::core::{Expression, Selector};
 
+use crate::config::Profile;
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, NodeSelector, Term};
 
@@ -80,6 +83,10 @@ pub struct PodInfo {
     pub key: Key,
     /// The pod's identity.
     pub uid: String,
+    /// The profile that schedules it.
+    pub profile: Arc<Profile>,
+    /// The images it needs.
+    pub images: Vec<String>,
     /// Its labels.
     pub labels: Labels,
     /// Higher goes first.
@@ -125,8 +132,13 @@ pub struct PodInfo {
 // === impl PodInfo ===
 
 impl PodInfo {
-    /// Compiles `pod`.
+    /// Compiles `pod` for the default profile.
     pub fn compile(pod: &Pod) -> Arc<Self> {
+        Self::compile_for(pod, Profile::standard())
+    }
+
+    /// Compiles `pod` for `profile`.
+    pub fn compile_for(pod: &Pod, profile: Arc<Profile>) -> Arc<Self> {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let meta = &pod.metadata;
@@ -143,21 +155,13 @@ impl PodInfo {
             host_ports: host_ports(spec),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             node_labels: spec.node_selector.clone().unwrap_or_default(),
-            required_nodes: nodes
-                .and_then(|nodes| {
-                    nodes.required_during_scheduling_ignored_during_execution.as_ref()
-                })
-                .map(NodeSelector::compile),
+            required_nodes: nodes.and_then(required_nodes),
             preferred_nodes: nodes
-                .iter()
-                .flat_map(|nodes| {
-                    nodes.preferred_during_scheduling_ignored_during_execution.iter().flatten()
-                })
-                .map(|preferred| Preference {
-                    weight: i64::from(preferred.weight),
-                    term: Term::compile(&preferred.preference),
-                })
+                .into_iter()
+                .chain(&profile.args.added_affinity)
+                .flat_map(preferences)
                 .collect(),
+            images: crate::plugins::image_locality::images_of(spec),
             spreads: spec
                 .topology_spread_constraints
                 .iter()
@@ -180,13 +184,15 @@ impl PodInfo {
                 .and_then(|status| status.nominated_node_name.clone())
                 .filter(|name| !name.is_empty()),
             claims: claims(pod, spec),
-            gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
+            gated: profile.honors_gates
+                && spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             pod_affinity: crate::plugins::inter_pod_affinity::Terms::compile(
                 affinity,
                 meta.namespace.as_deref().unwrap_or_default(),
                 &labels,
             ),
             labels,
+            profile,
         })
     }
 
@@ -200,6 +206,19 @@ impl PodInfo {
         self.node_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.required_nodes.as_ref().is_none_or(|nodes| nodes.matches(name, labels))
     }
+}
+
+/// The required part of a node affinity.
+pub(crate) fn required_nodes(affinity: &NodeAffinity) -> Option<NodeSelector> {
+    affinity.required_during_scheduling_ignored_during_execution.as_ref().map(NodeSelector::compile)
+}
+
+fn preferences(affinity: &NodeAffinity) -> impl Iterator<Item = Preference> {
+    let terms = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+    terms.map(|one| Preference {
+        weight: i64::from(one.weight),
+        term: Term::compile(&one.preference),
+    })
 }
 
 fn claims(pod: &Pod, spec: &PodSpec) -> Vec<ClaimUse> {
@@ -217,7 +236,7 @@ fn claims(pod: &Pod, spec: &PodSpec) -> Vec<ClaimUse> {
 // === impl Spread ===
 
 impl Spread {
-    fn compile(constraint: &TopologySpreadConstraint, labels: &Labels) -> Self {
+    pub(crate) fn compile(constraint: &TopologySpreadConstraint, labels: &Labels) -> Self {
         let mut selector = compile_selector(constraint.label_selector.clone());
         for key in constraint.match_label_keys.iter().flatten() {
             if let Some(value) = labels.get(key) {
@@ -253,8 +272,8 @@ pub fn compile_selector(
 
 /// Whether one toleration covers a taint.
 pub fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) -> bool {
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let (wanted_key, wanted_effect) = (text(&toleration.key), text(&toleration.effect));
+    let wanted_key = toleration.key.as_deref().unwrap_or_default();
+    let wanted_effect = toleration.effect.as_deref().unwrap_or_default();
     if !(wanted_effect.is_empty() || wanted_effect == effect) {
         return false;
     }
@@ -263,7 +282,7 @@ pub fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) 
     }
     match toleration.operator.as_deref() {
         Some("Exists") => true,
-        None | Some("" | "Equal") => text(&toleration.value) == value,
+        None | Some("" | "Equal") => toleration.value.as_deref().unwrap_or_default() == value,
         _ => false,
     }
 }

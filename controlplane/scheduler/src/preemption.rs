@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use crate::check::Check;
 use crate::cluster::{Cluster, Slot};
-use crate::framework::{Refusal, texts_of};
-use crate::limits;
+use crate::framework::{Reason, Refusal, texts_of};
+
 use crate::pod::PodInfo;
-use crate::schedule::histogram;
+use crate::schedule::{Advice, Victims, histogram};
 
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
@@ -52,6 +52,7 @@ pub fn make_room(
     check: &mut Check<'_>,
     cluster: &Cluster,
     refusals: &[(Slot, Refusal)],
+    advice: Option<&Advice>,
     random: &mut dyn FnMut(u64) -> u64,
 ) -> Result<Preemption, NoRoom> {
     let not_eligible =
@@ -62,10 +63,16 @@ pub fn make_room(
     if is_being_cleared(check.pod, cluster, refusals) {
         return Err(not_eligible("a terminating pod on the nominated node"));
     }
-    let hopeful = refusals.iter().filter(|(_, refusal)| refusal.resolvable);
-    let hopeful: Vec<Slot> = hopeful.map(|(slot, _)| *slot).collect();
-    let candidates = candidates(check, cluster, &hopeful, random);
-    let best = candidates.map_err(|mut reasons| {
+    let hopeful = hopeful(refusals);
+    let (mut found, mut reasons) = candidates(check, cluster, &hopeful, random);
+    if let Some(advice) = advice {
+        if !found.is_empty() {
+            reasons.insert(Reason::Extender.to_string(), found.len());
+        }
+        found = advised(advice, check.pod, cluster);
+    }
+    let best = found.into_iter().min_by_key(|one| (one.breaches, cost(&one.victims)));
+    let best = best.ok_or_else(|| {
         let all = refusals.len();
         if all > hopeful.len() {
             reasons.insert(NOT_HELPFUL.to_owned(), all - hopeful.len());
@@ -79,6 +86,42 @@ pub fn make_room(
     Ok(Preemption { node, victims: best.victims, displaced })
 }
 
+fn hopeful(refusals: &[(Slot, Refusal)]) -> Vec<Slot> {
+    refusals.iter().filter(|(_, refusal)| refusal.resolvable).map(|(slot, _)| *slot).collect()
+}
+
+/// The victims on each candidate node, for extenders to review.
+pub(crate) fn propose(
+    check: &mut Check<'_>,
+    cluster: &Cluster,
+    refusals: &[(Slot, Refusal)],
+    random: &mut dyn FnMut(u64) -> u64,
+) -> BTreeMap<String, Victims> {
+    let pod = check.pod;
+    if !pod.preempts || !pod.profile.preempts || is_being_cleared(pod, cluster, refusals) {
+        return BTreeMap::new();
+    }
+    let (found, _) = candidates(check, cluster, &hopeful(refusals), random);
+    let named = found.into_iter().map(|Candidate { slot, victims, breaches }| {
+        let uids = victims.iter().map(|one| one.uid.clone()).collect();
+        (cluster.node(slot).name.clone(), Victims { uids, breaches })
+    });
+    named.collect()
+}
+
+/// The candidates that extenders left. Only pods of lower priority on that node can be victims.
+fn advised(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> {
+    let found = advice.victims.iter().filter_map(|(node, Victims { uids, breaches })| {
+        let slot = cluster.find(node)?;
+        let there = uids.iter().filter_map(|uid| cluster.node(slot).pods.get(uid));
+        let mut victims: Vec<_> =
+            there.filter(|one| one.priority < pod.priority).cloned().collect();
+        victims.sort_by_key(|one| Reverse(one.priority));
+        (!victims.is_empty()).then_some(Candidate { slot, victims, breaches: *breaches })
+    });
+    found.collect()
+}
+
 /// Whether pods have to go already on the node that was promised to the pod.
 fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
     let Some(slot) = cluster.promised(&pod.uid).and_then(|node| cluster.find(node)) else {
@@ -89,16 +132,18 @@ fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal
     !hopeless && cluster.node(slot).pods.values().any(|one| goes(one))
 }
 
-/// The cheapest node of enough that are looked at, or why there is none.
+/// Enough candidate nodes, and how often others were of no use for which reason.
 fn candidates(
     check: &mut Check<'_>,
     cluster: &Cluster,
     hopeful: &[Slot],
     random: &mut dyn FnMut(u64) -> u64,
-) -> Result<Candidate, BTreeMap<String, usize>> {
+) -> (Vec<Candidate>, BTreeMap<String, usize>) {
     let mut reasons = BTreeMap::new();
     let mut found = Vec::new();
-    let enough = (hopeful.len() / 10).max(limits::PREEMPTION_CANDIDATES_MIN);
+    let args = &check.pod.profile.args;
+    let enough = (hopeful.len() * args.min_candidate_nodes_percentage / 100)
+        .max(args.min_candidate_nodes_absolute);
     let start = if hopeful.is_empty() { 0 } else { random(hopeful.len() as u64) as usize };
     for slot in hopeful.iter().cycle().skip(start).take(hopeful.len()) {
         match victims_on(check, cluster, *slot) {
@@ -109,7 +154,7 @@ fn candidates(
             break;
         }
     }
-    found.into_iter().min_by_key(|one| (one.breaches, cost(&one.victims))).ok_or(reasons)
+    (found, reasons)
 }
 
 /// By Kubernetes' criteria, after the breaches of budgets: the most important victim, the sum of priorities, their number, and that

@@ -46,7 +46,7 @@ impl Event {
             VolumeBinding, VolumeRestrictions, VolumeZone,
         };
         let any = |wanted: &[Plugin]| wanted.iter().any(|plugin| plugins.contains(*plugin));
-        plugins.is_empty()
+        wakes_always(plugins)
             || match self {
                 Self::NodeChanged => true,
                 Self::PodRemoved => any(&[
@@ -63,6 +63,30 @@ impl Event {
                     any(&[VolumeBinding, VolumeRestrictions, NodeVolumeLimits, VolumeZone])
                 }
             }
+    }
+}
+
+/// Whether nothing is known about what would help a pod that these plugins refused.
+fn wakes_always(plugins: PluginSet) -> bool {
+    plugins.is_empty() || plugins.contains(Plugin::Extender)
+}
+
+/// The wait between attempts for one pod, which doubles from `initial` to `max`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backoff {
+    pub(crate) initial: Duration,
+    pub(crate) max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { initial: limits::POD_BACKOFF_MIN, max: limits::POD_BACKOFF_MAX }
+    }
+}
+
+impl Backoff {
+    fn after(self, attempts: u32) -> Duration {
+        self.initial.saturating_mul(1 << attempts.saturating_sub(1).min(20)).min(self.max)
     }
 }
 
@@ -83,6 +107,7 @@ struct Entry {
     attempts: u32,
     refused_by: PluginSet,
     place: Place,
+    changed_in_flight: bool,
 }
 
 /// The queue. Bounded by the pods there are, as each is in it once.
@@ -91,7 +116,9 @@ pub struct Queue {
     entries: BTreeMap<String, Entry>,
     active: BTreeSet<(Reverse<i32>, u64, String)>,
     backoff: BTreeSet<(Instant, String)>,
-    waiting: BTreeSet<String>,
+    /// Grouped by who refused them, so that an event skips the groups it cannot help.
+    waiting: BTreeMap<PluginSet, BTreeSet<(Instant, String)>>,
+    pub(crate) delays: Backoff,
     sequence: u64,
     happened: u64,
     last_happened: [u64; EVENTS.len()],
@@ -102,7 +129,7 @@ impl std::fmt::Debug for Queue {
         f.debug_struct("Queue")
             .field("active", &self.active.len())
             .field("backoff", &self.backoff.len())
-            .field("waiting", &self.waiting.len())
+            .field("waiting", &self.lengths().2)
             .finish_non_exhaustive()
     }
 }
@@ -118,6 +145,7 @@ impl Queue {
             let entry = Entry {
                 pod,
                 attempts: 0,
+                changed_in_flight: false,
                 refused_by: PluginSet::default(),
                 place: if gated { Place::Gated } else { Place::InFlight(0) },
             };
@@ -133,6 +161,8 @@ impl Queue {
             Place::Gated if !gated => self.make_active(&uid),
             Place::Waiting(_) | Place::Backoff(_) if changed => self.make_active(&uid),
             Place::Active(_) if reorder => self.make_active(&uid),
+            // The running attempt has not seen the change.
+            Place::InFlight(_) if changed => known.changed_in_flight = true,
             _ => {}
         }
     }
@@ -166,11 +196,11 @@ impl Queue {
         let missed = EVENTS
             .iter()
             .any(|event| self.last_happened[*event as usize] > since && event.wakes(by));
-        if missed {
+        if std::mem::take(&mut entry.changed_in_flight) || missed {
             self.back_off(uid, now);
         } else {
             entry.place = Place::Waiting(now);
-            self.waiting.insert(uid.to_owned());
+            self.waiting.entry(by).or_default().insert((now, uid.to_owned()));
         }
     }
 
@@ -183,19 +213,28 @@ impl Queue {
 
     /// Something happened: pods that may fit now are due after their backoff.
     pub fn notice(&mut self, event: Event, now: Instant) {
+        self.notice_if(event, now, |_, _| true);
+    }
+
+    /// The same for those pods only that `hint` approves, given the plugins that refused them.
+    pub fn notice_if(
+        &mut self,
+        event: Event,
+        now: Instant,
+        mut hint: impl FnMut(&PodInfo, PluginSet) -> bool,
+    ) {
         self.happened += 1;
         self.last_happened[event as usize] = self.happened;
-        let woken: Vec<(String, Instant)> = self
-            .waiting
-            .iter()
-            .filter_map(|uid| {
-                let entry = self.entries.get(uid)?;
-                let Place::Waiting(since) = entry.place else { return None };
-                event
-                    .wakes(entry.refused_by)
-                    .then(|| (uid.clone(), since + backoff(entry.attempts)))
-            })
-            .collect();
+        let mut woken = Vec::new();
+        for (by, group) in self.waiting.iter().filter(|(by, _)| event.wakes(**by)) {
+            for (since, uid) in group {
+                if let Some(entry) = self.entries.get(uid)
+                    && (wakes_always(*by) || hint(&entry.pod, *by))
+                {
+                    woken.push((uid.clone(), *since + self.delays.after(entry.attempts)));
+                }
+            }
+        }
         for (uid, due) in woken {
             self.move_to(&uid, due, now);
         }
@@ -204,17 +243,20 @@ impl Queue {
     /// When [`Self::pop`] may next have something, if nothing happens before.
     pub fn next_due(&self) -> Option<Instant> {
         let backoff = self.backoff.first().map(|(due, _)| *due);
-        let longest_wait =
-            self.waiting.iter().filter_map(|uid| match self.entries.get(uid)?.place {
-                Place::Waiting(since) => Some(since + limits::UNSCHEDULABLE_MAX),
-                _ => None,
-            });
-        longest_wait.chain(backoff).min()
+        self.longest_waiting()
+            .map(|(since, _)| *since + limits::UNSCHEDULABLE_MAX)
+            .into_iter()
+            .chain(backoff)
+            .min()
+    }
+
+    fn longest_waiting(&self) -> Option<&(Instant, String)> {
+        self.waiting.values().filter_map(BTreeSet::first).min()
     }
 
     /// Pods due now, in backoff, and waiting for an event.
     pub fn lengths(&self) -> (usize, usize, usize) {
-        (self.active.len(), self.backoff.len(), self.waiting.len())
+        (self.active.len(), self.backoff.len(), self.waiting.values().map(BTreeSet::len).sum())
     }
 
     fn promote(&mut self, now: Instant) {
@@ -223,25 +265,16 @@ impl Queue {
         {
             self.make_active(&uid);
         }
-        if !self.active.is_empty() {
-            return;
-        }
-        let overdue: Vec<String> = self
-            .waiting
-            .iter()
-            .filter(|uid| match self.entries.get(*uid).map(|entry| entry.place) {
-                Some(Place::Waiting(since)) => since + limits::UNSCHEDULABLE_MAX <= now,
-                _ => false,
-            })
-            .cloned()
-            .collect();
-        for uid in overdue {
+        while let Some((since, uid)) = self.longest_waiting().cloned()
+            && since + limits::UNSCHEDULABLE_MAX <= now
+        {
             self.make_active(&uid);
         }
     }
 
     fn back_off(&mut self, uid: &str, now: Instant) {
-        let wait = self.entries.get(uid).map_or(Duration::ZERO, |entry| backoff(entry.attempts));
+        let wait =
+            self.entries.get(uid).map_or(Duration::ZERO, |entry| self.delays.after(entry.attempts));
         self.move_to(uid, now + wait, now);
     }
 
@@ -272,8 +305,10 @@ impl Queue {
             Place::Backoff(due) => {
                 self.backoff.remove(&(due, uid.to_owned()));
             }
-            Place::Waiting(_) => {
-                self.waiting.remove(uid);
+            Place::Waiting(since) => {
+                if let Some(group) = self.waiting.get_mut(&entry.refused_by) {
+                    group.remove(&(since, uid.to_owned()));
+                }
             }
             Place::Gated | Place::InFlight(_) => {}
         }
@@ -292,12 +327,6 @@ impl RetainNot for BTreeSet<(Reverse<i32>, u64, String)> {
             self.retain(|(_, _, other)| other != uid);
         }
     }
-}
-
-/// The wait after so many attempts.
-fn backoff(attempts: u32) -> Duration {
-    let doubled = limits::POD_BACKOFF_MIN.saturating_mul(1 << attempts.saturating_sub(1).min(10));
-    doubled.min(limits::POD_BACKOFF_MAX)
 }
 
 #[cfg(test)]

@@ -56,6 +56,22 @@ impl Resources {
             .map_or(0, |at| self.scalars[at].1)
     }
 
+    /// The amount of any resource by name; cpu in thousandths.
+    pub fn amount(&self, name: &str) -> i64 {
+        match name {
+            "cpu" => self.cpu_millis,
+            "memory" => self.memory_bytes,
+            "ephemeral-storage" => self.ephemeral_bytes,
+            name => self.scalar(name),
+        }
+    }
+
+    /// Whether a resource takes part in the scores of a pod with these requests: extended resources
+    /// only do if the pod requests them.
+    pub fn scores_on(&self, name: &str) -> bool {
+        matches!(name, "cpu" | "memory" | "ephemeral-storage") || self.scalar(name) > 0
+    }
+
     /// Adds `other`.
     pub fn add(&mut self, other: &Self) {
         self.merge(other, i64::saturating_add);

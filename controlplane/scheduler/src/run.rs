@@ -3,6 +3,7 @@
 //! Owns: the loop and its requests. Must not know: how a decision is made. A newcomer's trap: the
 //! decision counts before it is written (the pod is assumed); if writing fails it is taken back.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
@@ -10,8 +11,8 @@ use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_base::{clock, rng};
 use kijabi_client::events::{EventApi, EventType, Recorder};
+use kijabi_client::message_of;
 use kijabi_client::time::now_time;
-use kijabi_client::{Cache, message_of};
 use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use parking_lot::Mutex;
@@ -19,18 +20,17 @@ use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::Cluster;
+use crate::extender::{self, Extender};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::preemption::Preemption;
 use crate::queue::{Event, Queue};
-use crate::schedule::{self, Next, Unschedulable};
-use crate::{Options, limits, volumes, watch};
-
-/// The name pods ask for this scheduler by.
-pub(crate) const SCHEDULER_NAME: &str = "default-scheduler";
+use crate::schedule::{self, Advice, Next, Unschedulable};
+use crate::{Config, Options, limits, metrics, volumes, watch};
 
 /// What the loop and the watches share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
+    pub(crate) config: Config,
     pub(crate) state: Mutex<State>,
     pub(crate) wake: Notify,
     /// Wakes those who wait for volumes.
@@ -47,8 +47,10 @@ pub(crate) struct State {
 struct Term {
     client: Client,
     shared: Arc<Shared>,
-    pods: Arc<Cache<Pod>>,
-    events: Recorder,
+    objects: watch::Objects,
+    extenders: Arc<[Extender]>,
+    /// By profile.
+    events: BTreeMap<String, Recorder>,
     binds: Arc<Semaphore>,
     status_writes: Arc<Semaphore>,
     preemptions: Semaphore,
@@ -56,24 +58,30 @@ struct Term {
     cut: Shutdown,
 }
 
+/// Type, reason and action of an event.
+type Happening = (EventType, &'static str, &'static str);
+const SCHEDULED: Happening = (EventType::Normal, "Scheduled", "Binding");
+const FAILED: Happening = (EventType::Warning, "FailedScheduling", "Scheduling");
+const PREEMPTED: Happening = (EventType::Normal, "Preempted", "Preempting");
+
 /// How long decisions may still be written when the term is over. The Lease leaves time for it.
 const LAST_WRITES: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Places pods until `term` ends.
-pub(crate) async fn run_term(options: Options, term: Shutdown) {
-    let shared = Arc::new(Shared::default());
-    let pods = watch::start(&options.client, &shared, &term).await;
-    let events = Recorder::spawn(
-        options.client.clone(),
-        SCHEDULER_NAME,
-        format!("{SCHEDULER_NAME}-{}", options.identity),
-        EventApi::Series,
-        term.clone(),
-    );
+pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term: Shutdown) {
+    let shared = Arc::new(Shared { config: options.config, ..Shared::default() });
+    shared.state.lock().queue.delays = shared.config.backoff;
+    let objects = watch::start(&options.client, &shared, &term).await;
+    let recorder = |name: &String| {
+        let (client, instance) = (options.client.clone(), format!("{name}-{}", options.identity));
+        (name.clone(), Recorder::spawn(client, name, instance, EventApi::Series, term.clone()))
+    };
+    let events = shared.config.profiles.keys().map(recorder).collect();
     let term_state = Arc::new(Term {
         client: options.client,
         shared,
-        pods,
+        objects,
+        extenders,
         events,
         binds: Arc::new(Semaphore::new(limits::BINDS_IN_FLIGHT_MAX)),
         status_writes: Arc::new(Semaphore::new(limits::STATUS_WRITES_IN_FLIGHT_MAX)),
@@ -89,13 +97,23 @@ pub(crate) async fn run_term(options: Options, term: Shutdown) {
     let _ = tokio::time::timeout(LAST_WRITES, term_state.binds.acquire_many(all)).await;
     // Whatever still hangs must not arrive beside the next leader's.
     term_state.cut.trigger();
+    metrics::pending((0, 0, 0));
 }
 
 async fn place_pods(term: &Arc<Term>) {
     loop {
         let permit = acquire(&term.binds).await;
         let pod = next_pod(&term.shared).await;
-        let Some(decision) = decide(&term.shared, &pod) else { continue };
+        let start = clock::now();
+        let advice = match term.consult(&pod).await {
+            Ok(advice) => advice,
+            Err(message) => {
+                term.fail(&pod, message).await;
+                continue;
+            }
+        };
+        let Some(decision) = decide(&term.shared, &pod, advice.as_ref()) else { continue };
+        metrics::decided(start.elapsed());
         match decision {
             Ok(node) => {
                 let (term, cut) = (term.clone(), term.cut.clone());
@@ -125,6 +143,7 @@ async fn next_pod(shared: &Shared) -> Arc<PodInfo> {
         let woken = shared.wake.notified();
         let due = {
             let mut state = shared.state.lock();
+            metrics::pending(state.queue.lengths());
             if let Some(pod) = state.queue.pop(clock::now()) {
                 return pod;
             }
@@ -142,13 +161,23 @@ async fn next_pod(shared: &Shared) -> Arc<PodInfo> {
 
 /// Decides and takes the decision into the picture, all under one lock. Nothing, if the pod was deleted
 /// since it was taken from the queue: nobody would take back what it is given.
-fn decide(shared: &Shared, pod: &Arc<PodInfo>) -> Option<Result<String, Unschedulable>> {
+fn decide(
+    shared: &Shared,
+    pod: &Arc<PodInfo>,
+    advice: Option<&Advice>,
+) -> Option<Result<String, Unschedulable>> {
     let mut state = shared.state.lock();
     let state = &mut *state;
     if !state.queue.has(&pod.uid) {
         return None;
     }
-    let decision = schedule::decide(pod, &mut state.cluster, &mut rng::below);
+    let nominated = state.cluster.promised(&pod.uid).map(str::to_owned);
+    let decision = schedule::decide(pod, &mut state.cluster, advice, &mut rng::below);
+    let node = decision.as_deref().ok().or(state.cluster.promised(&pod.uid));
+    if nominated.is_some() && nominated.as_deref() != node {
+        // The room that was kept for it is free.
+        state.queue.notice(Event::PodRemoved, clock::now());
+    }
     if let Err(refused) = &decision {
         state.queue.refused(&pod.uid, refused.plugins, clock::now());
     }
@@ -160,8 +189,100 @@ fn decide(shared: &Shared, pod: &Arc<PodInfo>) -> Option<Result<String, Unschedu
 impl Term {
     /// The API object of `pod`, if it is still that one.
     fn object(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
-        let object = self.pods.get(&pod.key)?;
+        let object = self.objects.pods.get(&pod.key)?;
         (object.metadata.uid.as_deref() == Some(pod.uid.as_str())).then_some(object)
+    }
+
+    fn extenders_of(&self, pod: &PodInfo) -> Vec<&Extender> {
+        self.extenders.iter().filter(|one| one.is_interested(pod)).collect()
+    }
+
+    /// The advice of the extenders that are interested in the pod, if there are any.
+    async fn consult(&self, pod: &PodInfo) -> Result<Option<Advice>, String> {
+        let extenders = self.extenders_of(pod);
+        if extenders.is_empty() {
+            return Ok(None);
+        }
+        let object = self.object(pod).ok_or("the pod was deleted")?;
+        let proposal =
+            schedule::propose(pod, &mut self.shared.state.lock().cluster, &mut rng::below);
+        extender::consult(&extenders, &object, proposal, &self.objects, &self.shared)
+            .await
+            .map(Some)
+    }
+
+    /// Records an event about `object` under the name of `pod`'s profile.
+    fn note(
+        &self,
+        pod: &PodInfo,
+        object: &Pod,
+        (kind, reason, action): Happening,
+        mut message: String,
+    ) {
+        if message.len() > limits::NOTE_MAX {
+            let end = (0..=limits::NOTE_MAX - 4).rfind(|at| message.is_char_boundary(*at));
+            message.replace_range(end.unwrap_or(0).., " ...");
+        }
+        if let Some(events) = self.events.get(&pod.profile.name) {
+            events.note(object, kind, reason, action, message);
+        }
+    }
+
+    /// An attempt ended in an error: the pod says so and is tried again after its backoff.
+    async fn fail(&self, pod: &PodInfo, message: String) {
+        tracing::warn!(pod = %pod.key, error = message, "scheduling failed");
+        metrics::attempted(&pod.profile.name, "error");
+        self.shared.state.lock().queue.failed(&pod.uid, clock::now());
+        self.shared.wake.notify_one();
+        let Some(object) = self.object(pod) else { return };
+        self.note(pod, &object, FAILED, message.clone());
+        self.write_condition(&object, "SchedulerError", &message, nominated_node(&object)).await;
+    }
+
+    /// Sets `PodScheduled=False` and the nominated node, unless the pod has both or is bound.
+    async fn write_condition(
+        &self,
+        pod: &Pod,
+        reason: &str,
+        message: &str,
+        nominated: Option<&str>,
+    ) {
+        let key = kijabi_client::Key::of(pod);
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let mut current = pod.clone();
+        for _ in 0..limits::STATUS_WRITE_ATTEMPTS {
+            let is_bound = current.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+            if is_bound
+                || (says_so_already(&current, reason, message)
+                    && nominated == nominated_node(&current))
+            {
+                return;
+            }
+            let condition = json!({
+                "type": "PodScheduled",
+                "status": "False",
+                "reason": reason,
+                "message": message,
+                "lastProbeTime": null,
+                "lastTransitionTime": transition_time(&current),
+                "observedGeneration": pod.metadata.generation,
+            });
+            // The version keeps a late write from overwriting the condition that a binding set.
+            let patch = Patch::Strategic(json!({
+                "metadata": {"resourceVersion": current.metadata.resource_version},
+                "status": {"conditions": [condition], "nominatedNodeName": nominated,
+                    "observedGeneration": pod.metadata.generation},
+            }));
+            let Err(error) = api.patch_status(&key.name, &PatchParams::default(), &patch).await
+            else {
+                return;
+            };
+            tracing::debug!(pod = %key, %error, "could not write why the pod waits");
+            match api.get(&key.name).await {
+                Ok(fresh) if fresh.metadata.uid == pod.metadata.uid => current = fresh,
+                _ => return,
+            }
+        }
     }
 
     async fn bind(&self, pod: &Arc<PodInfo>, node: &str, permit: OwnedSemaphorePermit) {
@@ -179,29 +300,30 @@ impl Term {
                 Some(permit) => permit,
                 None => acquire(&self.binds).await,
             };
-            let bound = self.try_bind(pod, node).await;
-            outcome = bound.map_err(|error| format!("binding rejected: {}", message_of(&error)));
+            let binder = self.extenders_of(pod).into_iter().find(|one| one.binds());
+            let bound = match binder {
+                Some(extender) => extender.bind(pod, node).await,
+                None => self.try_bind(pod, node).await.map_err(|error| message_of(&error)),
+            };
+            outcome = bound.map_err(|why| format!("binding rejected: {why}"));
         }
         match outcome {
             Ok(()) => {
                 self.shared.state.lock().queue.remove(&pod.uid);
+                metrics::attempted(&pod.profile.name, "scheduled");
                 if let Some(object) = self.object(pod) {
                     let message = format!("Successfully assigned {} to {node}", pod.key);
-                    self.events.note(&*object, EventType::Normal, "Scheduled", "Binding", message);
+                    self.note(pod, &object, SCHEDULED, message);
                 }
             }
             Err(message) => {
-                tracing::warn!(pod = %pod.key, node, message, "could not bind");
-                let mut state = self.shared.state.lock();
-                state.cluster.forget(&pod.uid);
-                state.queue.failed(&pod.uid, clock::now());
-                state.queue.notice(Event::PodRemoved, clock::now());
-                drop(state);
-                self.shared.wake.notify_one();
-                if let Some(object) = self.object(pod) {
-                    let reason = "FailedScheduling";
-                    self.events.note(&*object, EventType::Warning, reason, "Scheduling", message);
+                {
+                    let mut state = self.shared.state.lock();
+                    state.cluster.forget(&pod.uid);
+                    state.queue.notice(Event::PodRemoved, clock::now());
                 }
+                let _permit = acquire(&self.status_writes).await;
+                self.fail(pod, message).await;
             }
         }
     }
@@ -230,28 +352,15 @@ impl Term {
     async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
-        let reason = "FailedScheduling";
-        let message = refused.message.clone();
-        self.events.note(&*object, EventType::Warning, reason, "Scheduling", message);
+        metrics::attempted(&pod.profile.name, "unschedulable");
+        self.note(pod, &object, FAILED, refused.message.clone());
         let present = nominated_node(&object);
         let nominated = match &refused.next {
             Next::Wait => present,
             Next::WaitAnywhere => None,
             Next::Preempt(plan) => Some(plan.node.as_str()),
         };
-        if !says_so_already(&object, &refused.message) || nominated != present {
-            let condition = json!({
-                "type": "PodScheduled",
-                "status": "False",
-                "reason": "Unschedulable",
-                "message": refused.message,
-                "lastProbeTime": null,
-                "lastTransitionTime": transition_time(&object),
-                "observedGeneration": object.metadata.generation,
-            });
-            let status = json!({"conditions": [condition], "nominatedNodeName": nominated});
-            self.write_status(pod, status).await;
-        }
+        self.write_condition(&object, "Unschedulable", &refused.message, nominated).await;
         if let Next::Preempt(plan) = &refused.next
             && let Ok(_preempts) = self.preemptions.acquire().await
         {
@@ -282,11 +391,10 @@ impl Term {
 
     async fn end_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
         let Some(object) = self.object(victim) else { return };
-        match self.end(victim, &object).await {
+        match self.end(&pod.profile.name, victim, &object).await {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {}", pod.uid, plan.node);
-                let kind = EventType::Normal;
-                self.events.note(&*object, kind, "Preempted", "Preempting", message);
+                self.note(pod, &object, PREEMPTED, message);
             }
             Err(error) => {
                 let error = message_of(&error);
@@ -303,7 +411,7 @@ impl Term {
         }
     }
 
-    async fn end(&self, victim: &PodInfo, object: &Pod) -> kube::Result<()> {
+    async fn end(&self, scheduler: &str, victim: &PodInfo, object: &Pod) -> kube::Result<()> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &victim.key.namespace);
         if !(victim.preempted && victim.terminating) {
             let condition = json!({
@@ -311,7 +419,7 @@ impl Term {
                 "status": "True",
                 "reason": PREEMPTION_BY_SCHEDULER,
                 "message": format!(
-                    "{SCHEDULER_NAME}: preempting to accommodate a higher priority pod"
+                    "{scheduler}: preempting to accommodate a higher priority pod"
                 ),
                 "lastProbeTime": null,
                 "lastTransitionTime": now_time(),
@@ -347,10 +455,11 @@ fn scheduled_condition(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCond
     conditions.iter().find(|condition| condition.type_ == "PodScheduled")
 }
 
-fn says_so_already(pod: &Pod, message: &str) -> bool {
+fn says_so_already(pod: &Pod, reason: &str, message: &str) -> bool {
     scheduled_condition(pod).is_some_and(|condition| {
         condition.status == "False"
-            && condition.reason.as_deref() == Some("Unschedulable")
+            && condition.reason.as_deref() == Some(reason)
+            && condition.observed_generation == pod.metadata.generation
             && condition.message.as_deref() == Some(message)
     })
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use crate::check::Check;
 use crate::cluster::{Cluster, Slot};
-use crate::framework::{PluginSet, Reason, Refusal, View, texts_of};
+use crate::framework::{Plugin, PluginSet, Reason, Refusal, View, texts_of};
 use crate::limits;
-use crate::plugins::{SCORES, volume_binding};
+use crate::plugins::volume_binding;
 use crate::pod::PodInfo;
-use crate::preemption::{NoRoom, Preemption, make_room};
+use crate::preemption::{self, NoRoom, Preemption, make_room};
 
 /// Why a pod goes nowhere for now.
 #[derive(Clone, Debug)]
@@ -36,16 +36,56 @@ pub enum Next {
     Preempt(Preemption),
 }
 
+/// What extenders are asked about, and what they make of it. All maps are by node name.
+#[derive(Debug, Default)]
+pub struct Advice {
+    /// The nodes that may take the pod, with the extenders' weighted score.
+    pub(crate) feasible: BTreeMap<String, i64>,
+    /// Why extenders rejected nodes.
+    pub(crate) rejected: BTreeMap<String, String>,
+    /// Candidates for preemption, if no node is feasible.
+    pub(crate) victims: BTreeMap<String, Victims>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Victims {
+    pub(crate) uids: Vec<String>,
+    /// How many of them violate a PodDisruptionBudget.
+    pub(crate) breaches: usize,
+}
+
+/// The plugins' proposal for extenders. Nothing is reserved.
+pub(crate) fn propose(
+    pod: &PodInfo,
+    cluster: &mut Cluster,
+    random: &mut dyn FnMut(u64) -> u64,
+) -> Advice {
+    let mut advice = Advice::default();
+    if cluster.order().is_empty() {
+        return advice;
+    }
+    let mut check = Check::prepare(pod, cluster);
+    let (mut feasible, refusals) = find_feasible(&mut check, cluster, None);
+    feasible.extend(nominated(&mut check, cluster, None));
+    if feasible.is_empty() {
+        advice.victims = preemption::propose(&mut check, cluster, &refusals, random);
+    }
+    advice.feasible = feasible.iter().map(|slot| (cluster.node(*slot).name.clone(), 0)).collect();
+    advice
+}
+
 /// Decides about `pod` and takes the decision into the picture: what comes of it counts at once.
 pub fn decide(
     pod: &Arc<PodInfo>,
     cluster: &mut Cluster,
+    advice: Option<&Advice>,
     random: &mut dyn FnMut(u64) -> u64,
 ) -> Result<String, Unschedulable> {
-    let decision = schedule(pod, cluster, random);
+    let decision = schedule(pod, cluster, advice, random);
     match &decision {
         Ok(node) => {
-            let volumes = volume_binding::decide(pod, cluster, node);
+            let volumes = volume_binding::decide(pod, cluster, node)
+                .filter(|_| pod.profile.filters_with("VolumeBinding"));
             cluster.assume(pod.clone(), node);
             cluster.storage.reserve(&pod.uid, volumes);
         }
@@ -66,6 +106,7 @@ pub fn decide(
 fn schedule(
     pod: &PodInfo,
     cluster: &mut Cluster,
+    advice: Option<&Advice>,
     random: &mut dyn FnMut(u64) -> u64,
 ) -> Result<String, Unschedulable> {
     if cluster.order().is_empty() {
@@ -77,33 +118,61 @@ fn schedule(
     }
     let mut check = Check::prepare(pod, cluster);
     // The node that was cleared for it comes first.
-    let promised = cluster.promised(&pod.uid).and_then(|node| cluster.find(node));
-    if let Some(slot) = promised.filter(|slot| check.node(cluster, *slot).is_ok()) {
+    if let Some(slot) = nominated(&mut check, cluster, advice) {
         return Ok(cluster.node(slot).name.clone());
     }
-    let (feasible, refusals) = find_feasible(&mut check, cluster);
+    let (feasible, refusals) = find_feasible(&mut check, cluster, advice);
     let chosen = match feasible.as_slice() {
-        [] => return Err(refuse(&mut check, cluster, &refusals, random)),
+        [] => return Err(refuse(&mut check, cluster, &refusals, advice, random)),
         [only] => *only,
-        _ => best(pod, cluster, &feasible, random),
+        _ => best(pod, cluster, &feasible, advice, random),
     };
     Ok(cluster.node(chosen).name.clone())
+}
+
+/// Whether the filters and the extenders accept a node.
+fn accept(
+    check: &mut Check<'_>,
+    cluster: &Cluster,
+    slot: Slot,
+    advice: Option<&Advice>,
+) -> Result<(), Refusal> {
+    check.node(cluster, slot)?;
+    if advice.is_some_and(|advice| !advice.feasible.contains_key(&cluster.node(slot).name)) {
+        return Err(Refusal::final_(Plugin::Extender, Reason::Extender));
+    }
+    Ok(())
+}
+
+/// The pod's nominated node, if it fits there now.
+fn nominated(check: &mut Check<'_>, cluster: &Cluster, advice: Option<&Advice>) -> Option<Slot> {
+    let slot = cluster.find(cluster.promised(&check.pod.uid)?)?;
+    accept(check, cluster, slot, advice).ok().map(|()| slot)
 }
 
 /// The nodes that pass all filters, until enough are found.
 fn find_feasible(
     check: &mut Check<'_>,
     cluster: &mut Cluster,
+    advice: Option<&Advice>,
 ) -> (Vec<Slot>, Vec<(Slot, Refusal)>) {
+    // A DaemonSet's pod names its node: the others need no look.
+    let pod = check.pod;
+    if let Some([name]) = pod.required_nodes.as_ref().and_then(|nodes| nodes.names()).as_deref()
+        && let Some(slot) = cluster.find(name)
+        && accept(check, cluster, slot, advice).is_ok()
+    {
+        return (vec![slot], Vec::new());
+    }
     let all = cluster.order().len();
-    let wanted = nodes_to_find(all);
+    let wanted = nodes_to_find(all, pod.profile.percentage);
     let start = cluster.next_start % all;
     let mut feasible = Vec::with_capacity(wanted);
     let mut refusals = Vec::new();
     let order = std::mem::take(&mut *cluster.order_mut());
     for step in 0..all {
         let slot = order[(start + step) % all];
-        match check.node(cluster, slot) {
+        match accept(check, cluster, slot, advice) {
             Ok(()) => feasible.push(slot),
             Err(refusal) => refusals.push((slot, refusal)),
         }
@@ -118,11 +187,12 @@ fn find_feasible(
 }
 
 /// How many feasible nodes are enough: all in small clusters, half and less in larger ones.
-fn nodes_to_find(all: usize) -> usize {
+fn nodes_to_find(all: usize, percentage: usize) -> usize {
     if all < limits::NODES_TO_FIND_MIN {
         return all;
     }
-    let percent = 50_usize.saturating_sub(all / 125).max(5);
+    let percent =
+        if percentage > 0 { percentage } else { 50_usize.saturating_sub(all / 125).max(5) };
     (all * percent / 100).max(limits::NODES_TO_FIND_MIN)
 }
 
@@ -131,20 +201,26 @@ fn best(
     pod: &PodInfo,
     cluster: &mut Cluster,
     feasible: &[Slot],
+    advice: Option<&Advice>,
     random: &mut dyn FnMut(u64) -> u64,
 ) -> Slot {
-    let scores: Vec<_> =
-        SCORES.iter().filter_map(|prepare| prepare(pod, cluster, feasible)).collect();
+    let scores: Vec<_> = pod
+        .profile
+        .scores
+        .iter()
+        .filter_map(|(weight, prepare)| Some((*weight, prepare(pod, cluster, feasible)?)))
+        .collect();
     let view = View { pod, cluster, imagined: None };
-    let mut totals = vec![0_i64; feasible.len()];
+    let advised = |slot: &Slot| advice?.feasible.get(&view.node(*slot).name).copied();
+    let mut totals: Vec<i64> = feasible.iter().map(|slot| advised(slot).unwrap_or(0)).collect();
     let mut column = vec![0_i64; feasible.len()];
-    for plugin in scores {
+    for (weight, plugin) in scores {
         for (score, slot) in column.iter_mut().zip(feasible) {
             *score = plugin.score(view, *slot);
         }
         plugin.normalize(&mut column);
         for (total, score) in totals.iter_mut().zip(&column) {
-            *total += score * plugin.weight();
+            *total = total.saturating_add(score * weight);
         }
     }
     let highest = totals.iter().copied().max().unwrap_or(0);
@@ -162,16 +238,20 @@ fn refuse(
     check: &mut Check<'_>,
     cluster: &Cluster,
     refusals: &[(Slot, Refusal)],
+    advice: Option<&Advice>,
     random: &mut dyn FnMut(u64) -> u64,
 ) -> Unschedulable {
     let all = refusals.len();
     let mut plugins = PluginSet::default();
     let mut reasons: BTreeMap<Reason, usize> = BTreeMap::new();
-    for (_, refusal) in refusals {
-        plugins.insert(refusal.plugin);
-        *reasons.entry(refusal.reason).or_default() += 1;
-    }
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for (slot, refusal) in refusals {
+        plugins.insert(refusal.plugin);
+        match advice.and_then(|advice| advice.rejected.get(&cluster.node(*slot).name)) {
+            Some(text) => *counts.entry(text.clone()).or_default() += 1,
+            None => *reasons.entry(refusal.reason).or_default() += 1,
+        }
+    }
     for (reason, count) in reasons {
         for text in texts_of(reason, check.pod) {
             *counts.entry(text).or_default() += count;
@@ -180,7 +260,10 @@ fn refuse(
     let reasons = histogram(counts.iter().map(|(text, count)| (text.as_str(), *count)));
     let reasons = check.barred.clone().unwrap_or(reasons);
     let mut message = format!("0/{all} nodes are available: {reasons}.");
-    let next = match make_room(check, cluster, refusals, random) {
+    if !check.pod.profile.preempts {
+        return Unschedulable { message, plugins, next: Next::Wait };
+    }
+    let next = match make_room(check, cluster, refusals, advice, random) {
         Ok(plan) => Next::Preempt(plan),
         Err(NoRoom { message: why, is_final }) => {
             message.push_str(" no new claims to deallocate, preemption: ");
@@ -234,7 +317,7 @@ mod tests {
         for (all, enough) in
             [(3, 3), (99, 99), (100, 100), (200, 100), (1_000, 420), (5_000, 500), (10_000, 500)]
         {
-            assert_eq!(nodes_to_find(all), enough, "{all}");
+            assert_eq!(nodes_to_find(all, 0), enough, "{all}");
         }
     }
 
@@ -246,7 +329,7 @@ mod tests {
         for round in 0..3 {
             world.place(&pod(&format!("p{round}"), json!({}))).unwrap();
         }
-        assert_eq!(world.cluster.next_start, 3 * nodes_to_find(300) % 300);
+        assert_eq!(world.cluster.next_start, 3 * nodes_to_find(300, 0) % 300);
     }
 
     #[test]

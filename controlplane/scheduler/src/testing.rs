@@ -26,6 +26,11 @@ pub(crate) fn node(name: &str, extra: Value) -> Node {
 /// A pod in `default` with the uid `uid-<name>`. `extra`: labels, owner, terminating, requests
 /// (or cpu alone), all else goes into the spec.
 pub(crate) fn pod(name: &str, extra: Value) -> Arc<PodInfo> {
+    PodInfo::compile(&pod_object(name, extra))
+}
+
+/// The same as an API object.
+pub(crate) fn pod_object(name: &str, extra: Value) -> Pod {
     let mut spec = extra.as_object().cloned().unwrap_or_default();
     let mut take = |key: &str| spec.remove(key);
     let labels = take("labels").unwrap_or(json!({}));
@@ -39,13 +44,12 @@ pub(crate) fn pod(name: &str, extra: Value) -> Arc<PodInfo> {
         "containers".to_owned(),
         json!([{"name": "c", "resources": {"requests": requests}}]),
     );
-    let pod: Pod = serde_json::from_value(json!({
+    serde_json::from_value(json!({
         "metadata": {"namespace": "default", "name": name, "uid": format!("uid-{name}"),
             "labels": labels, "ownerReferences": owner, "deletionTimestamp": deleted},
         "spec": spec,
     }))
-    .unwrap();
-    PodInfo::compile(&pod)
+    .unwrap()
 }
 
 /// A cluster and a fixed source of chance.
@@ -82,7 +86,7 @@ impl World {
                 .wrapping_add(1_442_695_040_888_963_407);
             (*chance >> 33) % below
         };
-        decide(pod, &mut self.cluster, &mut random)
+        decide(pod, &mut self.cluster, None, &mut random)
     }
 
     pub(crate) fn cordon(&mut self, name: &str) {

@@ -15,9 +15,6 @@ use crate::pod::PodInfo;
 use crate::run::{Shared, State};
 use crate::storage::Reserved;
 
-/// Longest wait for volumes (kube-scheduler's `bindTimeoutSeconds`).
-const BIND_MAX: Duration = Duration::from_secs(600);
-
 /// A claim, and the version that it has or will have as soon as the watch has caught up.
 struct Asked {
     claim: Key,
@@ -49,7 +46,8 @@ pub(crate) async fn bind(
             changed.await;
         }
     };
-    let outcome = tokio::time::timeout(BIND_MAX, done).await;
+    let limit = Duration::from_secs(pod.profile.args.bind_timeout_seconds.into());
+    let outcome = tokio::time::timeout(limit, done).await;
     let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
     outcome.map_err(|why| format!("binding volumes: {why}"))
 }

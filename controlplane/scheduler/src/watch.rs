@@ -21,17 +21,21 @@ use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
 
 use crate::cluster::Cluster;
+use crate::config::{DEFAULT_NAME, Profile};
+use crate::hints;
 use crate::pod::PodInfo;
 use crate::queue::Event;
-use crate::run::{SCHEDULER_NAME, Shared};
+use crate::run::{Shared, State};
 use crate::storage::Storage;
 
-/// Starts all watches and waits until each has listed once. The pods' cache is for events.
-pub(crate) async fn start(
-    client: &Client,
-    shared: &Arc<Shared>,
-    term: &Shutdown,
-) -> Arc<Cache<Pod>> {
+/// The API objects behind the snapshot, for events and extenders.
+pub(crate) struct Objects {
+    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) nodes: Arc<Cache<Node>>,
+}
+
+/// Starts all watches and waits until each has listed once.
+pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown) -> Objects {
     let nodes = Cache::<Node>::new(&[]);
     let pods = Cache::<Pod>::new(&[]);
     let services = Cache::<Service>::new(&[]);
@@ -107,19 +111,24 @@ pub(crate) async fn start(
             )
         } => {}
     }
-    pods
+    Objects { pods, nodes }
 }
 
 fn on_node(shared: &Shared, change: &Change<Node>) {
     let mut state = shared.state.lock();
+    let State { cluster, queue } = &mut *state;
+    let name = Key::of(change.latest().as_ref()).name;
     match &change.new {
         Some(node) => {
-            if state.cluster.upsert_node(node) {
-                state.queue.notice(Event::NodeChanged, clock::now());
+            if !cluster.upsert_node(node) {
+                return;
             }
         }
-        None => state.cluster.remove_node(&Key::of(change.latest().as_ref()).name),
+        None => cluster.remove_node(&name),
     }
+    queue.notice_if(Event::NodeChanged, clock::now(), |pod, by| {
+        hints::node_changed(pod, by, cluster, &name)
+    });
     drop(state);
     shared.wake.notify_one();
 }
@@ -129,9 +138,10 @@ fn is_over(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-fn is_ours(pod: &Pod) -> bool {
+/// The profile that the pod asks for; none if another scheduler is meant.
+fn profile_of(shared: &Shared, pod: &Pod) -> Option<Arc<Profile>> {
     let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
-    name.is_none_or(|name| name == SCHEDULER_NAME)
+    shared.config.profiles.get(name.unwrap_or(DEFAULT_NAME)).cloned()
 }
 
 /// Whether a change of a pod without a node may matter to where it fits.
@@ -162,21 +172,30 @@ fn on_pod(shared: &Shared, change: &Change<Pod>) {
     let pod = change.latest();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let gone = change.new.is_none() || is_over(pod);
-    let info = PodInfo::compile(pod);
+    let profile = profile_of(shared, pod);
+    let info = PodInfo::compile_for(pod, profile.clone().unwrap_or_else(Profile::standard));
     let mut state = shared.state.lock();
     let state = &mut *state;
     if gone {
         state.queue.remove(uid);
         let released = state.cluster.release(uid);
         if state.cluster.remove(uid) || released {
-            state.queue.notice(Event::PodRemoved, now);
+            notice_removed(state, &info);
         }
     } else if let Some(node) = info.node_name.clone() {
-        let labels_changed = matters(change);
         state.queue.remove(uid);
-        state.cluster.place(info, &node);
-        if labels_changed {
-            state.queue.notice(Event::PodPlaced, now);
+
+        state.cluster.place(info.clone(), &node);
+        state.queue.notice_if(Event::PodPlaced, now, |pod, by| {
+            hints::pod_placed(pod, by, &state.cluster, &info)
+        });
+        // Resized or relabelled: what it was before is gone.
+        let was_placed =
+            |old: &&Pod| old.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+        if let Some(old) = change.old.as_deref().filter(was_placed)
+            && matters(change)
+        {
+            notice_removed(state, &PodInfo::compile(old));
         }
     } else if info.terminating {
         state.queue.remove(uid);
@@ -184,11 +203,17 @@ fn on_pod(shared: &Shared, change: &Change<Pod>) {
             // What was kept for it is free.
             state.queue.notice(Event::PodRemoved, now);
         }
-    } else if is_ours(pod) && !state.cluster.holds(uid) {
+    } else if profile.is_some() && !state.cluster.holds(uid) {
         follow_promise(&mut state.cluster, change, &info);
         state.queue.upsert(info, matters(change));
     }
     shared.wake.notify_one();
+}
+
+fn notice_removed(State { cluster, queue }: &mut State, gone: &PodInfo) {
+    queue.notice_if(Event::PodRemoved, clock::now(), |pod, by| {
+        hints::pod_removed(pod, by, cluster, gone)
+    });
 }
 
 /// What the API says of a pod's nominated node, if that is news: our own decisions are ahead of it.

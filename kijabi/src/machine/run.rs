@@ -147,6 +147,7 @@ async fn start_control_plane_clients(
 
     let holder = holder::name(data, &settings.node_name)?;
     let options = kijabi_scheduler::Options {
+        config: component::scheduler_config_in(data)?,
         client: via(&pki.component_kubeconfig("system:kube-scheduler", None)?).await?,
         identity: holder.clone(),
     };

@@ -104,8 +104,12 @@ async fn scheduler(
     args: cli::Scheduler,
     shutdown: kijabi_base::tasks::Shutdown,
 ) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig).await?;
-    let options = kijabi_scheduler::Options { client, identity: election_identity() };
+    let config = component::scheduler_config(args.config.as_deref())?;
+    let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
+    let kubeconfig =
+        kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
+    let client = component::client_of_file(kubeconfig).await?;
+    let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
     Ok(kijabi_scheduler::run(options, shutdown).await?)
 }
 

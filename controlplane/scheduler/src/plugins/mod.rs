@@ -3,6 +3,7 @@
 //! Owns: the default profile. Must not know: queues and binding. A newcomer's trap: the first filter
 //! that refuses a node gives the reason users see, so the order is part of the behaviour.
 
+pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
 pub mod node_name;
@@ -21,29 +22,30 @@ use crate::framework::{PrepareFilter, PrepareScore};
 
 /// The filters of kube-scheduler's default profile, in its order.
 ///
-/// Differs from Kubernetes: the plugins for dynamic resources and for image locality are not there yet,
+/// Differs from Kubernetes: the plugin for dynamic resources is not there yet,
 /// and the room that CSI drivers report is not looked at.
-pub const FILTERS: &[PrepareFilter] = &[
-    node_unschedulable::prepare,
-    node_name::prepare,
-    taint_toleration::prepare,
-    node_affinity::prepare,
-    node_ports::prepare,
-    node_resources_fit::prepare,
-    volume_restrictions::prepare,
-    node_volume_limits::prepare,
-    volume_binding::prepare,
-    volume_zone::prepare,
-    pod_topology_spread::filter::prepare,
-    inter_pod_affinity::filter::prepare,
+pub const FILTERS: &[(&str, PrepareFilter)] = &[
+    ("NodeUnschedulable", node_unschedulable::prepare),
+    ("NodeName", node_name::prepare),
+    ("TaintToleration", taint_toleration::prepare),
+    ("NodeAffinity", node_affinity::prepare),
+    ("NodePorts", node_ports::prepare),
+    ("NodeResourcesFit", node_resources_fit::prepare),
+    ("VolumeRestrictions", volume_restrictions::prepare),
+    ("NodeVolumeLimits", node_volume_limits::prepare),
+    ("VolumeBinding", volume_binding::prepare),
+    ("VolumeZone", volume_zone::prepare),
+    ("PodTopologySpread", pod_topology_spread::filter::prepare),
+    ("InterPodAffinity", inter_pod_affinity::filter::prepare),
 ];
 
-/// The scores of kube-scheduler's default profile.
-pub const SCORES: &[PrepareScore] = &[
-    taint_toleration::prepare_score,
-    node_affinity::prepare_score,
-    node_resources_fit::prepare_score,
-    node_resources_balanced::prepare_score,
-    pod_topology_spread::score::prepare,
-    inter_pod_affinity::score::prepare,
+/// The scores of kube-scheduler's default profile, with their weights.
+pub const SCORES: &[(&str, i64, PrepareScore)] = &[
+    ("TaintToleration", 3, taint_toleration::prepare_score),
+    ("NodeAffinity", 2, node_affinity::prepare_score),
+    ("NodeResourcesFit", 1, node_resources_fit::prepare_score),
+    ("NodeResourcesBalancedAllocation", 1, node_resources_balanced::prepare_score),
+    ("PodTopologySpread", 2, pod_topology_spread::score::prepare),
+    ("InterPodAffinity", 2, inter_pod_affinity::score::prepare),
+    ("ImageLocality", 1, image_locality::prepare_score),
 ];

@@ -5,22 +5,26 @@
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
-use crate::pod::PodInfo;
+use crate::pod::{PodInfo, required_nodes};
+use crate::selector::NodeSelector;
 
 struct NodeAffinity {
     names: Option<Vec<String>>,
+    /// From the profile's `addedAffinity`.
+    enforced: Option<NodeSelector>,
 }
 
 struct Preferred;
 
 /// Concerns pods that require something of their node.
 pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
-    if pod.node_labels.is_empty() && pod.required_nodes.is_none() {
+    let enforced = pod.profile.args.added_affinity.as_ref().and_then(required_nodes);
+    if pod.node_labels.is_empty() && enforced.is_none() && pod.required_nodes.is_none() {
         return None;
     }
     let names = pod.required_nodes.as_ref().and_then(|nodes| nodes.names());
     let names = names.map(|names| names.into_iter().map(str::to_owned).collect());
-    Some(Box::new(NodeAffinity { names }))
+    Some(Box::new(NodeAffinity { names, enforced }))
 }
 
 /// Concerns pods that prefer nodes.
@@ -31,6 +35,9 @@ pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<d
 impl Filter for NodeAffinity {
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let node = view.node(slot);
+        if self.enforced.as_ref().is_some_and(|nodes| !nodes.matches(&node.name, &node.labels)) {
+            return Err(Refusal::final_(Plugin::NodeAffinity, Reason::EnforcedAffinity));
+        }
         let named = self.names.as_ref().is_none_or(|names| names.contains(&node.name));
         if named && view.pod.admits_node(&node.name, &node.labels) {
             return Ok(());
@@ -41,10 +48,6 @@ impl Filter for NodeAffinity {
 }
 
 impl Score for Preferred {
-    fn weight(&self) -> i64 {
-        2
-    }
-
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         let node = view.node(slot);
         let matching = view

@@ -15,20 +15,17 @@ pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<d
 }
 
 impl Score for Balanced {
-    fn weight(&self) -> i64 {
-        1
-    }
-
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         let node = view.node(slot);
         let (all, taken, pod) = (&node.allocatable, &node.requested, &view.pod.requests);
-        let cpu = share(taken.cpu_millis + pod.cpu_millis, all.cpu_millis);
-        let memory = share(taken.memory_bytes + pod.memory_bytes, all.memory_bytes);
-        // The standard deviation of two values is half of what lies between them.
-        let deviation = match (cpu, memory) {
-            (Some(cpu), Some(memory)) => (cpu - memory).abs() / 2.0,
-            _ => 0.0,
-        };
+        let names = view.pod.profile.args.balanced_resources.iter().map(|one| one.name.as_str());
+        let shares = names.filter(|name| pod.scores_on(name)).filter_map(|name| {
+            share(taken.amount(name).saturating_add(pod.amount(name)), all.amount(name))
+        });
+        let (count, sum) =
+            shares.clone().fold((0.0_f64, 0.0), |(count, sum), one| (count + 1.0, sum + one));
+        let squares: f64 = shares.map(|one| (one - sum / count).powi(2)).sum();
+        let deviation = (squares / count.max(1.0)).sqrt();
         ((1.0 - deviation) * SCORE_MAX as f64) as i64
     }
 }

@@ -1,10 +1,11 @@
 //! NodeResourcesFit: a node must have room for what a pod asks; emptier nodes score higher.
 //!
-//! Owns: the comparison with what is left, and LeastAllocated. Must not know: what is really used. A
+//! Owns: the comparison with what is left, and the scoring strategies. Must not know: what is really used. A
 //! newcomer's trap: room is counted with what pods asked for, scores with an assumed amount where
 //! they asked for nothing.
 
 use crate::cluster::{Cluster, Slot};
+use crate::config::{Point, Strategy};
 use crate::framework::{Filter, Plugin, Reason, Refusal, SCORE_MAX, Score, Shortage, View};
 use crate::pod::PodInfo;
 
@@ -39,7 +40,9 @@ fn shortage(view: View<'_>, slot: Slot) -> (Shortage, bool) {
     short.memory = check(wanted.memory_bytes, taken.memory_bytes, all.memory_bytes);
     short.ephemeral = check(wanted.ephemeral_bytes, taken.ephemeral_bytes, all.ephemeral_bytes);
     for (bit, (name, amount)) in wanted.scalars.iter().enumerate().take(64) {
-        if check(*amount, taken.scalar(name), all.scalar(name)) {
+        if !view.pod.profile.args.ignores(name)
+            && check(*amount, taken.scalar(name), all.scalar(name))
+        {
             short.scalars |= 1 << bit;
         }
     }
@@ -57,22 +60,42 @@ impl Filter for Fit {
     }
 }
 
-/// LeastAllocated: the mean share of cpu and memory that would be left.
+/// The weighted mean over the resources of the profile's scoring strategy.
 impl Score for Fit {
-    fn weight(&self) -> i64 {
-        1
-    }
-
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         let node = view.node(slot);
         let pod = &view.pod.scored;
-        let shares = [
-            left(node.allocatable.cpu_millis, node.scored.cpu_millis + pod.cpu_millis),
-            left(node.allocatable.memory_bytes, node.scored.memory_bytes + pod.memory_bytes),
-        ];
-        let known: i64 = shares.iter().flatten().sum();
-        let count = shares.iter().flatten().count() as i64;
-        if count == 0 { 0 } else { known / count }
+        let scoring = &view.pod.profile.args.scoring_strategy;
+        let (mut sum, mut weights) = (0_i64, 0_i64);
+        for resource in scoring.resources.iter().filter(|one| pod.scores_on(&one.name)) {
+            let all = node.allocatable.amount(&resource.name);
+            let taken =
+                node.scored.amount(&resource.name).saturating_add(pod.amount(&resource.name));
+            let Some(left) = left(all, taken) else { continue };
+            let score = match scoring.r#type {
+                Strategy::LeastAllocated => left,
+                Strategy::MostAllocated => SCORE_MAX - left,
+                Strategy::RequestedToCapacityRatio => {
+                    interpolate(&scoring.requested_to_capacity_ratio.shape, SCORE_MAX - left)
+                }
+            };
+            sum += score * resource.weight.max(1);
+            weights += resource.weight.max(1);
+        }
+        sum / weights.max(1)
+    }
+}
+
+/// The score of a utilization on the line through `shape`, scaled to 0..=100.
+fn interpolate(shape: &[Point], utilization: i64) -> i64 {
+    let (below, above) = shape.split_at(shape.partition_point(|one| one.utilization < utilization));
+    match (below.last(), above.first()) {
+        (Some(from), Some(to)) => {
+            10 * from.score
+                + 10 * (to.score - from.score) * (utilization - from.utilization)
+                    / (to.utilization - from.utilization)
+        }
+        (from, to) => from.or(to).map_or(0, |end| 10 * end.score),
     }
 }
 

@@ -42,10 +42,6 @@ impl Filter for TaintToleration {
 }
 
 impl Score for TaintToleration {
-    fn weight(&self) -> i64 {
-        3
-    }
-
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         untolerated(view, slot, &[PREFER_NO_SCHEDULE]) as i64
     }

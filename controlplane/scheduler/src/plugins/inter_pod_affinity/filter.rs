@@ -3,16 +3,10 @@
 //! Owns: counting by domain for one pod. Must not know: preferences. A newcomer's trap: the first of
 //! a group that wants to be near itself may go anywhere, or no group could ever start.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
-use super::Term;
+use super::{Domains, Term};
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
-
-/// How many pods a term means, by topology key and value.
-type Domains = BTreeMap<(String, String), i64>;
 
 struct Required {
     near: Domains,
@@ -30,12 +24,14 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
         return None;
     }
     let mut required = Required {
-        near: Domains::new(),
-        away: Domains::new(),
-        kept_away_by: Domains::new(),
+        near: Domains::default(),
+        away: Domains::default(),
+        kept_away_by: Domains::default(),
         means_itself: terms.required.iter().all(|term| term.means(pod, &cluster.namespaces)),
     };
-    for slot in cluster.slots() {
+    let slots: Vec<Slot> =
+        if own { cluster.slots().collect() } else { cluster.affine_slots().collect() };
+    for slot in slots {
         let node = cluster.node(slot);
         if !node.present || (!own && node.anti_affine_pods == 0) {
             continue;
@@ -53,14 +49,7 @@ impl Required {
     /// Adds `by` to all that `placed` counts for; what is zero is not there.
     fn count(&mut self, pod: &PodInfo, placed: &PodInfo, cluster: &Cluster, slot: Slot, by: i64) {
         let labels = &cluster.node(slot).labels;
-        let add = |domains: &mut Domains, term: &Term| {
-            let Some(value) = labels.get(&term.topology_key) else { return };
-            match domains.entry((term.topology_key.clone(), value.clone())) {
-                Entry::Vacant(new) => drop(new.insert(by)),
-                Entry::Occupied(known) if *known.get() + by == 0 => drop(known.remove()),
-                Entry::Occupied(mut known) => *known.get_mut() += by,
-            }
-        };
+        let add = |domains: &mut Domains, term: &Term| domains.add(term, labels, by);
         let spaces = &cluster.namespaces;
         for term in placed.pod_affinity.required_anti.iter().filter(|term| term.means(pod, spaces))
         {
@@ -85,16 +74,8 @@ impl Required {
             return false;
         }
         let starts_a_group = self.near.is_empty() && self.means_itself;
-        starts_a_group || terms.iter().all(|term| counted(&self.near, term, view, slot) > 0)
+        starts_a_group || terms.iter().all(|term| self.near.at(&term.topology_key, labels) > 0)
     }
-}
-
-fn counted(domains: &Domains, term: &Term, view: View<'_>, slot: Slot) -> i64 {
-    let value = view.node(slot).labels.get(&term.topology_key);
-    value
-        .and_then(|value| domains.get(&(term.topology_key.clone(), value.clone())))
-        .copied()
-        .unwrap_or(0)
 }
 
 impl Filter for Required {
@@ -103,12 +84,11 @@ impl Filter for Required {
         if !self.is_near(view, slot) {
             return Err(Refusal::final_(plugin, Reason::PodAffinity));
         }
-        let away = &view.pod.pod_affinity.required_anti;
-        if away.iter().any(|term| counted(&self.away, term, view, slot) > 0) {
+        let labels = &view.node(slot).labels;
+        if self.away.total(labels) > 0 {
             return Err(Refusal::resolvable(plugin, Reason::PodAntiAffinity));
         }
-        let labels = &view.node(slot).labels;
-        if self.kept_away_by.keys().any(|(key, value)| labels.get(key) == Some(value)) {
+        if self.kept_away_by.total(labels) > 0 {
             return Err(Refusal::resolvable(plugin, Reason::ExistingAntiAffinity));
         }
         Ok(())

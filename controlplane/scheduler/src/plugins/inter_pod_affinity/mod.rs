@@ -32,6 +32,48 @@ pub struct Terms {
     preferred: Vec<(i64, Term)>,
 }
 
+/// Sums by topology key and value; sums of zero are left out.
+#[derive(Default)]
+struct Domains(BTreeMap<String, BTreeMap<String, i64>>);
+
+impl Domains {
+    /// Adds to the term's domain of the node with `labels`.
+    fn add(&mut self, term: &Term, labels: &Labels, amount: i64) {
+        let Some(value) = labels.get(&term.topology_key) else { return };
+        let sums = self.0.entry(term.topology_key.clone()).or_default();
+        let sum = sums.entry(value.clone()).or_default();
+        *sum += amount;
+        if *sum == 0 {
+            sums.remove(value);
+        }
+    }
+
+    /// The sum in the node's domain of one topology key.
+    fn at(&self, key: &str, labels: &Labels) -> i64 {
+        labels.get(key).and_then(|value| self.0.get(key)?.get(value)).copied().unwrap_or(0)
+    }
+
+    /// The sum over all domains of the node.
+    fn total(&self, labels: &Labels) -> i64 {
+        self.0.keys().map(|key| self.at(key, labels)).sum()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.values().all(BTreeMap::is_empty)
+    }
+}
+
+/// Whether a required term of either pod makes `other` matter to where `pod` fits.
+pub(crate) fn are_related(
+    pod: &PodInfo,
+    other: &PodInfo,
+    namespaces: &BTreeMap<String, Labels>,
+) -> bool {
+    let mut own = pod.pod_affinity.required.iter().chain(&pod.pod_affinity.required_anti);
+    own.any(|term| term.means(other, namespaces))
+        || other.pod_affinity.required_anti.iter().any(|term| term.means(pod, namespaces))
+}
+
 // === impl Terms ===
 
 impl Terms {

@@ -3,31 +3,28 @@
 //! Owns: summing weights by domain. Must not know: the required terms' refusals. A newcomer's trap: a
 //! placed pod that requires to be near such pods counts as a preference of weight 1.
 
-use std::collections::BTreeMap;
-
-use super::Term;
+use super::{Domains, Term};
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
 use crate::pod::PodInfo;
 
-/// What a placed pod's required affinity counts as (`hardPodAffinityWeight`).
-const REQUIRED_WEIGHT: i64 = 1;
-
 struct Preferred {
     /// Weight by topology key and value.
-    domains: BTreeMap<(String, String), i64>,
+    domains: Domains,
 }
 
 /// Concerns pods with preferences, and all pods while any placed pod has terms.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     let own = !pod.pod_affinity.preferred.is_empty();
-    if !own && !cluster.has_affine_pods() {
+    if !own && pod.profile.args.ignore_preferred_terms_of_existing_pods {
         return None;
     }
-    let mut preferred = Preferred { domains: BTreeMap::new() };
-    for slot in cluster.slots() {
+    let mut preferred = Preferred { domains: Domains::default() };
+    let slots: Vec<Slot> =
+        if own { cluster.slots().collect() } else { cluster.affine_slots().collect() };
+    for slot in slots {
         let node = cluster.node(slot);
-        if !node.present || (!own && node.affine_pods == 0) {
+        if !node.present {
             continue;
         }
         for placed in node.pods.values() {
@@ -44,12 +41,7 @@ impl Preferred {
     fn count(&mut self, pod: &PodInfo, placed: &PodInfo, cluster: &Cluster, slot: Slot) {
         let labels = &cluster.node(slot).labels;
         let spaces = &cluster.namespaces;
-        let mut add = |weight: i64, term: &Term| {
-            if let Some(value) = labels.get(&term.topology_key) {
-                *self.domains.entry((term.topology_key.clone(), value.clone())).or_default() +=
-                    weight;
-            }
-        };
+        let mut add = |weight: i64, term: &Term| self.domains.add(term, labels, weight);
         for (weight, term) in &pod.pod_affinity.preferred {
             if term.means(placed, spaces) {
                 add(*weight, term);
@@ -62,21 +54,15 @@ impl Preferred {
         }
         for term in &placed.pod_affinity.required {
             if term.means(pod, spaces) {
-                add(REQUIRED_WEIGHT, term);
+                add(pod.profile.args.hard_pod_affinity_weight, term);
             }
         }
     }
 }
 
 impl Score for Preferred {
-    fn weight(&self) -> i64 {
-        2
-    }
-
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
-        let labels = &view.node(slot).labels;
-        let here = self.domains.iter().filter(|((key, value), _)| labels.get(key) == Some(value));
-        here.map(|(_, weight)| weight).sum()
+        self.domains.total(&view.node(slot).labels)
     }
 
     fn normalize(&self, scores: &mut [i64]) {

@@ -3,18 +3,21 @@
 //! Owns: counting by domain for one pod. Must not know: the soft constraints. A newcomer's trap: the
 //! minimum is over the domains that count, and with fewer domains than `minDomains` it is zero.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kube::core::SelectorExt as _;
 
-use super::is_eligible;
+use super::{constraints, is_eligible};
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::{PodInfo, Spread};
+use crate::topology::Topology;
 
 struct Domains {
     spread: Spread,
-    matching: BTreeMap<String, i64>,
+    topology: Arc<Topology>,
+    /// Matching pods by domain; none for domains without an eligible node.
+    matching: Vec<Option<i64>>,
     least: i64,
     itself: i64,
 }
@@ -23,7 +26,7 @@ struct HardSpread(Vec<Domains>);
 
 /// Concerns pods with hard constraints.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
-    let hard: Vec<&Spread> = pod.spreads.iter().filter(|spread| spread.hard).collect();
+    let hard = constraints(pod, cluster, true);
     if hard.is_empty() {
         return None;
     }
@@ -32,39 +35,39 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
 }
 
 /// Counts the matching pods in each domain of one constraint.
-fn count(spread: &Spread, hard: &[&Spread], pod: &PodInfo, cluster: &mut Cluster) -> Domains {
+fn count(spread: &Spread, hard: &[Spread], pod: &PodInfo, cluster: &mut Cluster) -> Domains {
     let counter = cluster.counter(&pod.key.namespace, &spread.selector);
-    let slots = cluster.order().to_vec();
-    let mut matching: BTreeMap<String, i64> = BTreeMap::new();
-    for slot in slots {
-        let node = cluster.node(slot);
-        let has_all = hard.iter().all(|one| node.labels.contains_key(&one.topology_key));
-        if !has_all || !is_eligible(spread, pod, node) {
-            continue;
-        }
-        if let Some(domain) = node.labels.get(&spread.topology_key) {
-            *matching.entry(domain.clone()).or_default() += cluster.counted(counter, slot);
+    let all: Vec<_> = hard.iter().map(|one| cluster.topology(&one.topology_key)).collect();
+    let topology = cluster.topology(&spread.topology_key);
+    let mut matching: Vec<Option<i64>> = vec![None; topology.domains];
+    for (slot, domain) in topology.members() {
+        let pods = cluster.counted(counter, slot);
+        if (pods > 0 || matching[domain].is_none())
+            && all.iter().all(|one| one.domain(slot).is_some())
+            && is_eligible(spread, pod, cluster.node(slot))
+        {
+            *matching[domain].get_or_insert(0) += pods;
         }
     }
     let least = least(&matching, spread);
     let itself = i64::from(spread.selector.matches(&pod.labels));
-    Domains { spread: spread.clone(), matching, least, itself }
+    Domains { spread: spread.clone(), topology, matching, least, itself }
 }
 
 /// The fewest in any domain; none if there are too few domains.
-fn least(matching: &BTreeMap<String, i64>, spread: &Spread) -> i64 {
-    let enough = matching.len() as i64 >= spread.min_domains;
-    if enough { matching.values().copied().min().unwrap_or(0) } else { 0 }
+fn least(matching: &[Option<i64>], spread: &Spread) -> i64 {
+    let enough = matching.iter().flatten().count() as i64 >= spread.min_domains;
+    if enough { matching.iter().flatten().copied().min().unwrap_or(0) } else { 0 }
 }
 
 impl Filter for HardSpread {
-    fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
+    fn filter(&self, _: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let plugin = Plugin::PodTopologySpread;
         for domains in &self.0 {
-            let Some(domain) = view.node(slot).labels.get(&domains.spread.topology_key) else {
+            let Some(domain) = domains.topology.domain(slot) else {
                 return Err(Refusal::final_(plugin, Reason::SpreadLabel));
             };
-            let there = domains.matching.get(domain).copied().unwrap_or(0);
+            let there = domains.matching[domain].unwrap_or(0);
             if there + domains.itself - domains.least > domains.spread.max_skew {
                 return Err(Refusal::resolvable(plugin, Reason::Spread));
             }
@@ -81,11 +84,10 @@ impl Filter for HardSpread {
         {
             return;
         }
-        for Domains { spread, matching, least: fewest, .. } in &mut self.0 {
+        for Domains { spread, topology, matching, least: fewest, .. } in &mut self.0 {
             if spread.selector.matches(&other.labels)
                 && is_eligible(spread, view.pod, node)
-                && let Some(count) =
-                    node.labels.get(&spread.topology_key).and_then(|one| matching.get_mut(one))
+                && let Some(count) = topology.domain(slot).and_then(|one| matching[one].as_mut())
             {
                 *count += if there { 1 } else { -1 };
                 *fewest = least(matching, spread);

@@ -10,6 +10,7 @@ pub mod score;
 use kube::core::{Expression, Selector, SelectorExt as _};
 
 use crate::cluster::Cluster;
+use crate::config::Defaulting;
 use crate::node::{HOSTNAME_LABEL, Node, ZONE_LABEL};
 use crate::pod::{NO_EXECUTE, NO_SCHEDULE, PodInfo, Spread};
 
@@ -28,11 +29,38 @@ fn is_eligible(spread: &Spread, pod: &PodInfo, node: &Node) -> bool {
             })
 }
 
-/// The system's defaults: soft, hostname 3 and zone 5, for pods that something groups.
+/// Whether `other` counts for a hard constraint of `pod`.
+pub(crate) fn counts(pod: &PodInfo, other: &PodInfo, cluster: &Cluster) -> bool {
+    pod.key.namespace == other.key.namespace
+        && constraints(pod, cluster, true).iter().any(|one| one.selector.matches(&other.labels))
+}
+
+fn uses_system_defaults(pod: &PodInfo) -> bool {
+    pod.spreads.is_empty() && pod.profile.args.defaulting_type == Defaulting::System
+}
+
+/// The pod's hard or soft constraints; the defaults if it has none of either.
+fn constraints(pod: &PodInfo, cluster: &Cluster, hard: bool) -> Vec<Spread> {
+    if hard && uses_system_defaults(pod) {
+        return Vec::new();
+    }
+    let mut all =
+        if pod.spreads.is_empty() { default_spreads(pod, cluster) } else { pod.spreads.clone() };
+    all.retain(|spread| spread.hard == hard);
+    all
+}
+
+/// The profile's defaults or the system's (soft, hostname 3 and zone 5), for pods that something groups.
 fn default_spreads(pod: &PodInfo, cluster: &Cluster) -> Vec<Spread> {
     let selector = grouping_selector(pod, cluster);
     if selector.selects_all() {
         return Vec::new();
+    }
+    if !uses_system_defaults(pod) {
+        let listed = pod.profile.args.default_constraints.iter();
+        return listed
+            .map(|one| Spread { selector: selector.clone(), ..Spread::compile(one, &pod.labels) })
+            .collect();
     }
     [(HOSTNAME_LABEL, 3), (ZONE_LABEL, 5)]
         .into_iter()

@@ -3,13 +3,14 @@
 //! Owns: the score and its scale. Must not know: the hard constraints. A newcomer's trap: hostnames
 //! are counted node by node, other domains over all nodes, since domains reach past the feasible ones.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::{default_spreads, is_eligible};
+use super::{constraints, is_eligible, uses_system_defaults};
 use crate::cluster::{Cluster, CounterId, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
 use crate::node::HOSTNAME_LABEL;
 use crate::pod::{PodInfo, Spread};
+use crate::topology::Topology;
 
 /// A score no node can have: the node is left out.
 const LEFT_OUT: i64 = -1;
@@ -18,7 +19,8 @@ struct Soft {
     spread: Spread,
     counter: CounterId,
     /// Matching pods by domain; unused for hostnames.
-    by_domain: BTreeMap<String, i64>,
+    by_domain: Option<Vec<i64>>,
+    topology: Arc<Topology>,
     /// Constraints over fewer domains weigh less.
     weight: f64,
 }
@@ -31,12 +33,7 @@ struct SoftSpread {
 
 /// Concerns pods with soft constraints, and pods without any that something groups.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Option<Box<dyn Score>> {
-    let own = !pod.spreads.is_empty();
-    let spreads = if own {
-        pod.spreads.iter().filter(|spread| !spread.hard).cloned().collect()
-    } else {
-        default_spreads(pod, cluster)
-    };
+    let spreads = constraints(pod, cluster, false);
     if spreads.is_empty() {
         return None;
     }
@@ -44,81 +41,73 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
         .into_iter()
         .map(|spread| Soft {
             counter: cluster.counter(&pod.key.namespace, &spread.selector),
+            topology: cluster.topology(&spread.topology_key),
             spread,
-            by_domain: BTreeMap::new(),
+            by_domain: None,
             weight: 0.0,
         })
         .collect();
-    let mut score = SoftSpread { constraints, needs_all_labels: own };
-    score.find_domains(cluster, feasible);
-    score.count_domains(pod, cluster);
+    let mut score = SoftSpread { constraints, needs_all_labels: !uses_system_defaults(pod) };
+    let kept: Vec<Slot> =
+        feasible.iter().copied().filter(|slot| !score.leaves_out(*slot)).collect();
+    for at in 0..score.constraints.len() {
+        let (domains, by_domain) = score.count(&score.constraints[at], pod, cluster, &kept);
+        score.constraints[at].weight = (domains as f64 + 2.0).ln();
+        score.constraints[at].by_domain = by_domain;
+    }
     Some(Box::new(score))
 }
 
 // === impl SoftSpread ===
 
 impl SoftSpread {
-    fn leaves_out(&self, labels: &crate::selector::Labels) -> bool {
+    fn leaves_out(&self, slot: Slot) -> bool {
         self.needs_all_labels
-            && !self.constraints.iter().all(|soft| labels.contains_key(&soft.spread.topology_key))
+            && self.constraints.iter().any(|soft| soft.topology.domain(slot).is_none())
     }
 
-    /// The domains of the feasible nodes, and what each constraint weighs by their number.
-    fn find_domains(&mut self, cluster: &Cluster, feasible: &[Slot]) {
-        let nodes = || feasible.iter().map(|slot| &cluster.node(*slot).labels);
-        let kept: Vec<_> = nodes().filter(|labels| !self.leaves_out(labels)).collect();
-        for soft in &mut self.constraints {
-            let domains = if soft.spread.topology_key == HOSTNAME_LABEL {
-                kept.len()
-            } else {
-                let found = kept.iter().filter_map(|labels| labels.get(&soft.spread.topology_key));
-                soft.by_domain = found.map(|domain| (domain.clone(), 0)).collect();
-                soft.by_domain.len()
-            };
-            soft.weight = (domains as f64 + 2.0).ln();
+    /// How many domains the `kept` nodes span, and the matching pods in each of them.
+    fn count(
+        &self,
+        soft: &Soft,
+        pod: &PodInfo,
+        cluster: &Cluster,
+        kept: &[Slot],
+    ) -> (usize, Option<Vec<i64>>) {
+        if soft.spread.topology_key == HOSTNAME_LABEL {
+            return (kept.len(), None);
         }
-    }
-
-    /// Counts over all nodes, for constraints other than by hostname.
-    fn count_domains(&mut self, pod: &PodInfo, cluster: &mut Cluster) {
-        if self.constraints.iter().all(|soft| soft.by_domain.is_empty()) {
-            return;
+        let mut spanned = vec![false; soft.topology.domains];
+        for domain in kept.iter().filter_map(|slot| soft.topology.domain(*slot)) {
+            spanned[domain] = true;
         }
-        cluster.order();
-        for slot in cluster.slots() {
-            let node = cluster.node(slot);
-            if !node.present || self.leaves_out(&node.labels) {
-                continue;
-            }
-            for soft in &mut self.constraints {
-                let Some(domain) = node.labels.get(&soft.spread.topology_key) else { continue };
-                let Some(count) = soft.by_domain.get_mut(domain) else { continue };
-                if is_eligible(&soft.spread, pod, node) {
-                    *count += cluster.counted(soft.counter, slot);
-                }
+        let mut by_domain = vec![0; soft.topology.domains];
+        for (slot, domain) in soft.topology.members() {
+            let pods = cluster.counted(soft.counter, slot);
+            if pods > 0
+                && spanned[domain]
+                && !self.leaves_out(slot)
+                && is_eligible(&soft.spread, pod, cluster.node(slot))
+            {
+                by_domain[domain] += pods;
             }
         }
+        (spanned.iter().filter(|is| **is).count(), Some(by_domain))
     }
 }
 
 impl Score for SoftSpread {
-    fn weight(&self) -> i64 {
-        2
-    }
-
     /// Lower is better until normalized.
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
-        let labels = &view.node(slot).labels;
-        if self.leaves_out(labels) {
+        if self.leaves_out(slot) {
             return LEFT_OUT;
         }
         let mut sum = 0.0;
         for soft in &self.constraints {
-            let Some(domain) = labels.get(&soft.spread.topology_key) else { continue };
-            let count = if soft.spread.topology_key == HOSTNAME_LABEL {
-                view.cluster.counted(soft.counter, slot)
-            } else {
-                soft.by_domain.get(domain).copied().unwrap_or(0)
+            let Some(domain) = soft.topology.domain(slot) else { continue };
+            let count = match &soft.by_domain {
+                Some(pods) => pods[domain],
+                None => view.cluster.counted(soft.counter, slot),
             };
             sum += count as f64 * soft.weight + (soft.spread.max_skew - 1) as f64;
         }

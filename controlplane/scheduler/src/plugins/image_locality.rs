@@ -1,0 +1,106 @@
+//! ImageLocality: prefers nodes that already have the pod's images.
+//!
+//! An image counts by its size and by the share of nodes that have it, so that the first node to
+//! pull an image does not attract all pods that use it.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, PodSpec};
+
+use crate::cluster::{Cluster, Slot};
+use crate::framework::{SCORE_MAX, Score, View};
+use crate::pod::PodInfo;
+
+/// Fewer bytes than this score 0.
+const BYTES_MIN: f64 = 23.0 * 1024.0 * 1024.0;
+/// This many bytes for each image score 100.
+const BYTES_MAX: f64 = 1000.0 * 1024.0 * 1024.0;
+
+/// The images that nodes report in their status.
+#[derive(Debug, Default)]
+pub struct Images {
+    /// Size in bytes, by image name and node.
+    sizes: BTreeMap<String, BTreeMap<Slot, i64>>,
+    names: BTreeMap<Slot, Vec<String>>,
+}
+
+impl Images {
+    /// Replaces the images of a node; `None` if it is gone.
+    pub(crate) fn set(&mut self, slot: Slot, node: Option<&Node>) {
+        for name in self.names.remove(&slot).unwrap_or_default() {
+            let Some(nodes) = self.sizes.get_mut(&name) else { continue };
+            nodes.remove(&slot);
+            if nodes.is_empty() {
+                self.sizes.remove(&name);
+            }
+        }
+        for image in
+            node.and_then(|node| node.status.as_ref()?.images.as_ref()).into_iter().flatten()
+        {
+            for name in image.names.iter().flatten() {
+                self.sizes
+                    .entry(name.clone())
+                    .or_default()
+                    .insert(slot, image.size_bytes.unwrap_or(0));
+                self.names.entry(slot).or_default().push(name.clone());
+            }
+        }
+    }
+}
+
+/// The images of a pod's containers and image volumes, with `:latest` where they have no tag.
+pub(crate) fn images_of(spec: &PodSpec) -> Vec<String> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let volumes =
+        spec.volumes.iter().flatten().filter_map(|one| one.image.as_ref()?.reference.as_ref());
+    let tagged = |name: &String| {
+        if name.rfind(':') > name.rfind('/') { name.clone() } else { format!("{name}:latest") }
+    };
+    containers.filter_map(|one| one.image.as_ref()).chain(volumes).map(tagged).collect()
+}
+
+struct Locality {
+    nodes: f64,
+}
+
+/// Concerns pods with an image that some node has.
+pub fn prepare_score(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+    pod.images.iter().find(|name| cluster.images.sizes.contains_key(*name))?;
+    Some(Box::new(Locality { nodes: cluster.order().len() as f64 }))
+}
+
+impl Score for Locality {
+    fn score(&self, view: View<'_>, slot: Slot) -> i64 {
+        let present = view.pod.images.iter().filter_map(|name| {
+            let nodes = view.cluster.images.sizes.get(name)?;
+            Some(*nodes.get(&slot)? as f64 * nodes.len() as f64 / self.nodes)
+        });
+        let most = BYTES_MAX * view.pod.images.len() as f64;
+        let share = (present.sum::<f64>() - BYTES_MIN) / (most - BYTES_MIN);
+        (share.clamp(0.0, 1.0) * SCORE_MAX as f64) as i64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{World, node, pod, pod_object};
+
+    #[test]
+    fn a_large_image_outweighs_a_slightly_fuller_node() {
+        for (mib, expected) in [(20, "cold"), (900, "warm")] {
+            let mut warm = node("warm", json!({}));
+            let images = json!([{"names": ["host:5000/app:latest"], "sizeBytes": mib << 20}]);
+            warm.status.as_mut().unwrap().images = serde_json::from_value(images).unwrap();
+            let mut world = World::of(&[node("cold", json!({})), warm]);
+            world.cluster.place(pod("old", json!({})), "warm");
+            let mut new = pod_object("new", json!({}));
+            new.spec.as_mut().unwrap().containers[0].image = Some("host:5000/app".to_owned());
+            assert_eq!(world.place(&PodInfo::compile(&new)).unwrap(), expected);
+            world.cluster.remove_node("warm");
+            assert!(world.cluster.images.sizes.is_empty());
+        }
+    }
+}
