@@ -6,10 +6,10 @@
 //! silent. After a restart every node starts with a full grace period.
 
 mod plan;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{Heard, Step};
+use self::zones::Zones;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
 
@@ -36,8 +37,7 @@ struct NodeLifecycle {
     leases: Arc<Cache<Lease>>,
     pods: Arc<Cache<Pod>>,
     heard: Mutex<BTreeMap<String, Heard>>,
-    /// How many nodes say they are ready.
-    ready_nodes: Arc<AtomicI64>,
+    zones: Arc<Mutex<Zones>>,
     /// How long a node that has reported may be silent.
     grace: Duration,
     events: Recorder,
@@ -47,13 +47,11 @@ struct NodeLifecycle {
 pub(crate) fn start(context: &Context, grace: Duration) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    let ready_nodes = Arc::new(AtomicI64::new(0));
+    let zones = Arc::new(Mutex::new(Zones::default()));
     let to = queue.clone();
-    let counter = ready_nodes.clone();
+    let known = zones.clone();
     caches.of::<Node>().subscribe(move |change| {
-        let is_ready = |node: &Option<Arc<Node>>| node.as_deref().is_some_and(plan::is_ready);
-        let difference = i64::from(is_ready(&change.new)) - i64::from(is_ready(&change.old));
-        counter.fetch_add(difference, Ordering::Relaxed);
+        known.lock().update(change.old.as_deref(), change.new.as_deref());
         to.add(Key::of(change.latest().as_ref()));
     });
     let controller = Arc::new(NodeLifecycle {
@@ -62,7 +60,7 @@ pub(crate) fn start(context: &Context, grace: Duration) {
         leases: caches.of::<Lease>(),
         pods: caches.of::<Pod>(),
         heard: Mutex::default(),
-        ready_nodes,
+        zones,
         grace,
         events: context.recorder("node-controller"),
     });
@@ -82,8 +80,8 @@ impl Reconcile for NodeLifecycle {
         };
         let heard = self.listen(&node);
         let silence = clock::now() - heard;
-        let all_are_silent = self.ready_nodes.load(Ordering::Relaxed) == 0;
-        for step in plan::plan(&node, silence, self.grace, all_are_silent, now()) {
+        let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
+        for step in plan::plan(&node, silence, self.grace, !evicts, now()) {
             self.carry_out(step, &node).await?;
         }
         Ok(Some(PERIOD))

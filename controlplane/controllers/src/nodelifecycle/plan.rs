@@ -3,6 +3,7 @@
 //! Owns: grace periods and which condition makes which taint. Must not know: the API. A newcomer's
 //! trap: if no node at all is heard of, it is more likely us than them, and nothing is evicted.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -58,6 +59,17 @@ pub(crate) fn is_ready(node: &Node) -> bool {
     condition(node, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
+/// Whether the node has reported, and is not ready.
+pub(crate) fn is_unhealthy(node: &Node) -> bool {
+    condition(node, "Ready").is_some() && !is_ready(node)
+}
+
+/// The NoExecute taint of this controller on the node.
+pub(crate) fn eviction_taint(node: &Node) -> Option<&Taint> {
+    let mut taints = node.spec.as_ref()?.taints.iter().flatten();
+    taints.find(|one| one.effect == NO_EXECUTE && (one.key == NOT_READY || one.key == UNREACHABLE))
+}
+
 /// Takes note of a new heartbeat or a renewed Lease, whatever time they name: a node whose clock was
 /// set back lives, too. `wall` is only for how old a node is that has never reported.
 pub(crate) fn listen(
@@ -92,16 +104,16 @@ pub(crate) fn plan(
     node: &Node,
     silence: Duration,
     grace: Duration,
-    all_are_silent: bool,
+    holds_evictions: bool,
     now: Timestamp,
 ) -> Vec<Step> {
     let mut steps = Vec::new();
-    let mut node = node.clone();
+    let mut node = Cow::Borrowed(node);
     let was_ready = is_ready(&node);
     let grace = if condition(&node, "Ready").is_some() { grace } else { STARTUP_GRACE };
     if silence > grace {
         let conditions = unknown(&node, now);
-        let status = node.status.get_or_insert_default();
+        let status = node.to_mut().status.get_or_insert_default();
         if status.conditions.as_ref() != Some(&conditions) {
             status.conditions = Some(conditions.clone());
             steps.push(Step::WriteConditions(conditions));
@@ -110,12 +122,11 @@ pub(crate) fn plan(
     if was_ready && !is_ready(&node) {
         steps.push(Step::NoteNotReady);
     }
-    let is_reported = condition(&node, "Ready").is_some();
-    if is_reported && !is_ready(&node) {
+    if is_unhealthy(&node) {
         steps.push(Step::MarkPodsNotReady);
     }
     let present = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
-    let wanted = taints(&node, &present, all_are_silent, now);
+    let wanted = taints(&node, &present, holds_evictions, now);
     if wanted != present && !matches!(steps.first(), Some(Step::WriteConditions(_))) {
         steps.push(Step::WriteTaints(wanted));
     }
@@ -149,10 +160,8 @@ fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
 }
 
 /// The taints the node should have; those that are not ours stay as they are.
-///
-/// Differs from Kubernetes: nodes are tainted for eviction at once, not at a rate for each zone; only
-/// when no node at all is ready is nothing evicted.
-fn taints(node: &Node, present: &[Taint], all_are_silent: bool, now: Timestamp) -> Vec<Taint> {
+/// `holds_evictions` leaves out the NoExecute taints.
+fn taints(node: &Node, present: &[Taint], holds_evictions: bool, now: Timestamp) -> Vec<Taint> {
     let status_of = |type_: &str| condition(node, type_).map(|condition| condition.status.as_str());
     let mut wanted: Vec<(&str, &str)> = TAINTS
         .iter()
@@ -162,7 +171,7 @@ fn taints(node: &Node, present: &[Taint], all_are_silent: bool, now: Timestamp) 
     if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         wanted.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    if !all_are_silent {
+    if !holds_evictions {
         match status_of("Ready") {
             Some("False") => wanted.push((NOT_READY, NO_EXECUTE)),
             Some("Unknown") => wanted.push((UNREACHABLE, NO_EXECUTE)),
@@ -186,10 +195,14 @@ fn taints(node: &Node, present: &[Taint], all_are_silent: bool, now: Timestamp) 
         .collect();
     for (key, effect) in wanted {
         if !all.iter().any(|taint| taint.key == key && taint.effect == effect) {
+            // Flapping between not-ready and unreachable must not restart tolerationSeconds.
+            let replaced = eviction_taint(node).filter(|_| effect == NO_EXECUTE);
             all.push(Taint {
                 key: key.to_owned(),
                 effect: effect.to_owned(),
-                time_added: Some(whole_seconds(now)),
+                time_added: replaced
+                    .and_then(|one| one.time_added.clone())
+                    .or(Some(whole_seconds(now))),
                 value: None,
             });
         }
@@ -326,5 +339,18 @@ mod tests {
         assert!(plan(&registered, seconds(60), GRACE, false, at(60)).is_empty());
         let steps = plan(&registered, seconds(61), GRACE, false, at(61));
         assert!(told(&steps)[0].starts_with("conditions Ready=Unknown"), "{steps:?}");
+    }
+
+    #[test]
+    fn a_node_that_flaps_between_two_failures_keeps_its_eviction_deadline() {
+        let before = json!([{"key": UNREACHABLE, "effect": NO_EXECUTE, "timeAdded": time(7)}]);
+        let mut node = node("False", before, false);
+        let Some(Step::WriteTaints(after)) = plan(&node, seconds(1), GRACE, false, at(99)).pop()
+        else {
+            panic!("the taints stay")
+        };
+        node.spec.as_mut().unwrap().taints = Some(after);
+        let taint = eviction_taint(&node).unwrap();
+        assert_eq!((taint.key.as_str(), taint.time_added.clone()), (NOT_READY, Some(Time(at(7)))));
     }
 }

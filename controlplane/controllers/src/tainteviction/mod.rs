@@ -83,7 +83,11 @@ impl Reconcile for TaintEviction {
             self.first_seen.lock().remove(key);
             return Ok(None);
         };
-        let taints = no_execute(&node);
+        let mut taints = no_execute(&node);
+        // A pod that came after a taint gets its full tolerationSeconds, too.
+        for added in taints.iter_mut().filter_map(|taint| taint.time_added.as_mut()) {
+            added.0 = added.0.max(crate::pods::created(&pod).unwrap_or_default());
+        }
         if taints.is_empty() {
             self.first_seen.lock().remove(key);
             return Ok(None);
