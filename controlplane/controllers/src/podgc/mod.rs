@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::{now, now_time};
@@ -21,10 +22,13 @@ use serde_json::json;
 
 use self::plan::{Doomed, Why};
 use crate::worker::{Error, Reconcile, ignore_not_found};
-use crate::{Context, worker};
+use crate::{Context, limits, worker};
 
 /// How often all pods are looked at.
 const PERIOD: Duration = Duration::from_secs(20);
+
+/// The delay when a finalizer holds a deleted pod that has no node.
+const SOON: Duration = Duration::from_secs(1);
 
 /// There is one piece of work: the whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +52,16 @@ pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::new());
     queue.add(Everything);
+    let to = queue.clone();
+    caches.of::<Pod>().subscribe(move |change| {
+        if let Some(pod) = &change.new
+            && pod.metadata.deletion_timestamp.is_some()
+            && crate::pods::node_of(pod).is_empty()
+            && !crate::pods::is_over(pod)
+        {
+            to.add_after(Everything, SOON);
+        }
+    });
     let controller = Arc::new(PodGc {
         client: context.client.clone(),
         pods: caches.of::<Pod>(),
@@ -67,18 +81,15 @@ impl Reconcile for PodGc {
             let mut missing_since = self.missing_since.lock();
             let is_there = |name: &str| self.nodes.get(&Key::new("", name)).is_some();
             plan::note_missing(&mut missing_since, &pods, is_there, now());
-            plan::plan(&pods, &missing_since, now())
+            plan::plan(&pods, &missing_since, &plan::out_of_service(&self.nodes.all()), now())
         };
-        for one in doomed {
-            // The cache may be wrong about a node; the API is not.
-            if one.why == Why::NodeGone {
-                let nodes: Api<Node> = Api::all(self.client.clone());
-                if nodes.get_opt(crate::pods::node_of(&one.pod)).await?.is_some() {
-                    continue;
-                }
+        // One pod that cannot be removed must not hold up the others; the next pass tries again.
+        let remove = |one: Doomed| async move {
+            if let Err(error) = self.remove(&one).await {
+                tracing::warn!(pod = %Key::of(&*one.pod), %error, "cannot garbage-collect the pod");
             }
-            self.remove(&one).await?;
-        }
+        };
+        stream::iter(doomed).for_each_concurrent(limits::REQUESTS_IN_FLIGHT, remove).await;
         Ok(Some(PERIOD))
     }
 }
@@ -87,10 +98,21 @@ impl PodGc {
     async fn remove(&self, doomed: &Doomed) -> Result<(), Error> {
         let key = Key::of(doomed.pod.as_ref());
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        if doomed.why == Why::NodeGone && !crate::pods::is_over(&doomed.pod) {
-            let status = json!({"status": {"phase": "Failed", "conditions": [{
-                "type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC",
-                "message": "PodGC: node no longer exists", "lastTransitionTime": now_time()}]}});
+        // The cache may be wrong about a node; the API is not.
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        if doomed.why == Why::NodeGone
+            && nodes.get_opt(crate::pods::node_of(&doomed.pod)).await?.is_some()
+        {
+            return Ok(());
+        }
+        // A Job waits for a terminal phase before it counts and replaces a pod.
+        if !crate::pods::is_over(&doomed.pod) {
+            let mut status = json!({"metadata": {"uid": doomed.pod.metadata.uid}, "status": {"phase": "Failed"}});
+            if doomed.why == Why::NodeGone {
+                status["status"]["conditions"] = json!([{
+                    "type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC",
+                    "message": "PodGC: node no longer exists", "lastTransitionTime": now_time()}]);
+            }
             let params = PatchParams::default();
             ignore_not_found(
                 api.patch_status(&key.name, &params, &Patch::Strategic(status)).await,

@@ -1,12 +1,12 @@
 //! Which pods nobody else will remove. Pure.
 //!
-//! Owns: the three reasons. Must not know: the API. A newcomer's trap: the limit on pods that are over
+//! Owns: the reasons. Must not know: the API. A newcomer's trap: the limit on pods that are over
 //! spares the youngest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
 
@@ -24,6 +24,8 @@ pub(crate) enum Why {
     NodeGone,
     /// It was deleted before it had a node, so no node will end it.
     NeverPlaced,
+    /// It is terminating on a node that an administrator declared out of service (KEP-2268).
+    OutOfService,
     /// Too many pods are over.
     TooManyOver,
 }
@@ -52,10 +54,21 @@ pub(crate) fn note_missing(
     *missing_since = still;
 }
 
+/// The names of the nodes that are not ready and have the out-of-service taint.
+pub(crate) fn out_of_service(nodes: &[Arc<Node>]) -> BTreeSet<String> {
+    let found = nodes.iter().filter(|node| {
+        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
+            && !crate::nodelifecycle::is_ready(node)
+    });
+    found.filter_map(|node| node.metadata.name.clone()).collect()
+}
+
 /// The pods to remove now.
 pub(crate) fn plan(
     pods: &[Arc<Pod>],
     missing_since: &BTreeMap<String, Timestamp>,
+    out_of_service: &BTreeSet<String>,
     now: Timestamp,
 ) -> Vec<Doomed> {
     let is_gone = |node: &str| {
@@ -69,6 +82,8 @@ pub(crate) fn plan(
             doomed.push(Doomed { pod: pod.clone(), why: Why::NodeGone });
         } else if node.is_empty() && pod.metadata.deletion_timestamp.is_some() {
             doomed.push(Doomed { pod: pod.clone(), why: Why::NeverPlaced });
+        } else if out_of_service.contains(node) && pod.metadata.deletion_timestamp.is_some() {
+            doomed.push(Doomed { pod: pod.clone(), why: Why::OutOfService });
         } else if is_over(pod) {
             over.push(pod.clone());
         }
@@ -98,7 +113,7 @@ mod tests {
         let mut missing = BTreeMap::new();
         let mut told = |second: i64| {
             note_missing(&mut missing, &pods, |node| node == "there", at(second));
-            let doomed = plan(&pods, &missing, at(second));
+            let doomed = plan(&pods, &missing, &BTreeSet::new(), at(second));
             doomed
                 .iter()
                 .map(|one| format!("{} {:?}", one.pod.metadata.uid.as_ref().unwrap(), one.why))
@@ -119,8 +134,22 @@ mod tests {
                 )
             })
             .collect();
-        let doomed = plan(&pods, &BTreeMap::new(), at(0));
+        let doomed = plan(&pods, &BTreeMap::new(), &BTreeSet::new(), at(0));
         let uids: Vec<_> = doomed.iter().map(|one| one.pod.metadata.uid.clone().unwrap()).collect();
         assert_eq!(uids, ["0", "1"]);
+    }
+
+    /// SYNC-1: a pod is marked Failed and then deleted; after a crash in between it is still due.
+    #[test]
+    fn a_crash_between_marking_and_deleting_loses_no_pod() {
+        let missing = [("gone".to_owned(), at(0))].into();
+        let off = ["off".to_owned()].into();
+        for phase in ["Pending", "Failed"] {
+            let pods = ["gone", "", "off", "fine"]
+                .map(|node| pod(node, json!({"node": node, "phase": phase, "deleted": 1})));
+            let reasons: Vec<Why> =
+                plan(&pods, &missing, &off, at(60)).iter().map(|one| one.why).collect();
+            assert_eq!(reasons, [Why::NodeGone, Why::NeverPlaced, Why::OutOfService]);
+        }
     }
 }
