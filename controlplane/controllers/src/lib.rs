@@ -8,6 +8,7 @@ mod accounttoken;
 mod attachdetach;
 mod bootstrapsigner;
 mod caches;
+mod churn;
 mod claims;
 mod clusterroleaggregation;
 mod cronjob;

@@ -4,8 +4,10 @@
 //! or a webhook that refuses them all is asked once and not five hundred times. Must not know: how many
 //! pods there should be, and the owner's kind.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -13,7 +15,9 @@ use kijabi_client::Key;
 use kijabi_client::events::{EventType, Recorder};
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 use kube::{Client, Resource};
+use parking_lot::Mutex;
 
+use crate::churn::Churn;
 use crate::expectations::Expectations;
 use crate::limits;
 use crate::owner::reference_to;
@@ -25,6 +29,8 @@ pub(crate) struct PodControl {
     pub(crate) expectations: Arc<Expectations>,
     pub(crate) events: Recorder,
     pub(crate) wording: Wording,
+    /// The uid and the recent creations of each owner.
+    pub(crate) owners: Mutex<BTreeMap<Key, (Option<String>, Churn)>>,
 }
 
 /// How events speak of pods.
@@ -74,6 +80,36 @@ impl Wording {
 // === impl PodControl ===
 
 impl PodControl {
+    /// For how long at most `owner` must not create or delete pods: its last changes are not in the
+    /// cache yet, or it replaces its `replicas` pods too fast. Call this before reading the cache.
+    pub(crate) fn pause<O: Resource<DynamicType = ()>>(
+        &self,
+        owner: &O,
+        replicas: usize,
+    ) -> Option<Duration> {
+        let (key, meta) = (Key::of(owner), owner.meta());
+        let mut owners = self.owners.lock();
+        let (uid, churn) = owners.entry(key.clone()).or_default();
+        if *uid != meta.uid {
+            // What an earlier owner of this name expected will never be attributed to this one.
+            self.expectations.forget(&key);
+            (*uid, *churn) = (meta.uid.clone(), Churn::default());
+        }
+        if !self.expectations.are_met(&key) {
+            return Some(limits::EXPECTATION);
+        }
+        let delay = churn.delay(meta.generation, replicas, kijabi_base::clock::now())?;
+        let message = "Pods keep failing or being removed; replacing them more slowly";
+        self.events.note(owner, EventType::Warning, "ReplacementThrottled", "", message.to_owned());
+        Some(delay)
+    }
+
+    /// Forgets an owner that is gone.
+    pub(crate) fn forget(&self, owner: &Key) {
+        self.expectations.forget(owner);
+        self.owners.lock().remove(owner);
+    }
+
     /// Makes `count` pods for `owner`, each as `pod` says by its number. The error is the first
     /// failure's message.
     pub(crate) async fn create<O: Resource<DynamicType = ()>>(
@@ -102,6 +138,9 @@ impl PodControl {
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
         match self.api(owner).create(&PostParams::default(), &pod).await {
             Ok(made) => {
+                if let Some((_, churn)) = self.owners.lock().get_mut(&Key::of(owner)) {
+                    churn.created();
+                }
                 let name = made.metadata.name.unwrap_or_default();
                 let message = self.wording.created(owner_name, &name);
                 self.events.note(owner, EventType::Normal, "SuccessfulCreate", "", message);

@@ -56,6 +56,7 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             expectations,
             events: context.recorder("daemonset-controller"),
+            owners: Default::default(),
             wording: Wording::Common,
         },
     });

@@ -39,7 +39,7 @@ impl Reconcile for DaemonSets {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(set) = self.cache.get(key) else {
-            self.control.expectations.forget(key);
+            self.control.forget(key);
             return Ok(None);
         };
         if set.metadata.deletion_timestamp.is_some() {
@@ -58,7 +58,10 @@ impl Reconcile for DaemonSets {
             Outcome::NameTaken => return self.count_collision(&set).await,
         };
         let hash = history::label(&history.newest, POD_LABEL);
-        let is_caught_up = self.control.expectations.are_met(key);
+        let replicas =
+            set.status.as_ref().map_or(0, |status| status.desired_number_scheduled.max(0) as usize);
+        let pause = self.control.pause(&*set, replicas);
+        let is_caught_up = pause.is_none();
         let pods = claim_pods(client, &*set, &self.pods, |_| true).await?;
         let view = View::new(&set, hash, &self.nodes.all(), &pods, now());
         let mut again = next_available(&pods, view.min_ready_seconds(), view.now);
@@ -83,7 +86,7 @@ impl Reconcile for DaemonSets {
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;
-        outcome.map(|()| again)
+        outcome.map(|()| again.into_iter().chain(pause).min())
     }
 }
 

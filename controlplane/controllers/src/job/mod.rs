@@ -46,6 +46,7 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             expectations,
             events: context.recorder("job-controller"),
+            owners: Default::default(),
             wording: Wording::Common,
         },
     });

@@ -1,4 +1,4 @@
-//! Whole lives of Jobs, taken apart into single requests.
+//! Whole lives of Jobs, taken apart into single requests (SYNC-1).
 
 use serde_json::{Value, json};
 

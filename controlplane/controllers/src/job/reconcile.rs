@@ -36,23 +36,26 @@ impl Reconcile for Jobs {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(job) = self.cache.get(key) else {
-            self.control.expectations.forget(key);
+            self.control.forget(key);
             return Ok(None);
         };
         if is_foreign(&job) || end_of(&job).is_some() {
             return Ok(None);
         }
-        let has_seen_all = self.control.expectations.are_met(key);
+        // A Job runs through many pods by design, and has a backoff of its own.
+        let pause = self.control.pause(&*job, usize::MAX);
         let client = &self.control.client;
         let pods = claim_pods(client, &*job, &self.pods, |_| true).await?;
-        let steps = plan(&job, &pods, has_seen_all, now());
-        self.write_status(&job, steps.status).await?;
+        let steps = plan(&job, &pods, pause.is_none(), now());
+        // A stale status may lack pods that were counted since. The write fails then, and none is run twice.
+        let creates = matches!(steps.action, Action::Create(_));
+        self.write_status(&job, steps.status, creates).await?;
         for Told(kind, reason, message) in steps.told {
             self.control.events.note(&*job, kind, reason, "", message);
         }
         release(client, &steps.release, false).await?;
         self.carry_out(&job, steps.action).await?;
-        Ok(steps.look_again)
+        Ok(steps.look_again.into_iter().chain(pause).min())
     }
 }
 
@@ -75,14 +78,14 @@ impl Jobs {
         outcome.map_err(Error::NotYet)
     }
 
-    async fn write_status(&self, job: &Job, status: JobStatus) -> Result<(), Error> {
+    async fn write_status(&self, job: &Job, status: JobStatus, always: bool) -> Result<(), Error> {
         // An empty list and none are the same.
         let bare = |status: &JobStatus| {
             let mut status = status.clone();
             status.uncounted_terminated_pods.take_if(|uncounted| *uncounted == Default::default());
             status
         };
-        if job.status.as_ref().map(bare) == Some(bare(&status)) {
+        if !always && job.status.as_ref().map(bare) == Some(bare(&status)) {
             return Ok(());
         }
         let Key { namespace, name } = Key::of(job);

@@ -49,6 +49,7 @@ pub(crate) fn start<O: Replicated>(context: &Context) {
             client: context.client.clone(),
             expectations,
             events: context.recorder(O::NAMES.1),
+            owners: Default::default(),
             wording: Wording::Common,
         },
     });

@@ -33,17 +33,18 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(owner) = self.cache.get(key) else {
-            self.control.expectations.forget(key);
+            self.control.forget(key);
             return Ok(None);
         };
         let set = &*owner.as_set();
-        let is_caught_up = self.control.expectations.are_met(key);
+        let replicas = plan::replicas_of(set).max(0) as usize;
+        let pause = self.control.pause(&*owner, replicas);
+        let is_caught_up = pause.is_none();
         // A pod that is over is not worth adopting.
         let worth = |pod: &Pod| !is_over(pod);
         let owned = claim_pods(&self.control.client, &*owner, &self.pods, worth).await?;
         let mut failure = None;
-        let may_shrink = owned.len() > plan::replicas_of(set).max(0) as usize;
-        let related = if may_shrink { self.related(set) } else { Vec::new() };
+        let related = if owned.len() > replicas { self.related(set) } else { Vec::new() };
         if is_caught_up && let Some(step) = plan::plan(set, &owned, &related, now()) {
             failure = self.carry_out(step, &owner, set).await;
         }
@@ -53,7 +54,7 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
             Some(Failure::Create(message) | Failure::Delete(message)) => {
                 Err(Error::NotYet(message))
             }
-            None => Ok(plan::look_again(set, &owned, now())),
+            None => Ok(plan::look_again(set, &owned, now()).into_iter().chain(pause).min()),
         }
     }
 }

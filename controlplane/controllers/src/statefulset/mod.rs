@@ -44,6 +44,7 @@ pub(crate) fn start(context: &Context) {
             client: context.client.clone(),
             expectations,
             events: events.clone(),
+            owners: Default::default(),
             wording: Wording::OfStatefulSets,
         },
         storage: Storage {

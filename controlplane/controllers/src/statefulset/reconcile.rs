@@ -36,7 +36,7 @@ impl Reconcile for StatefulSets {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(set) = self.cache.get(key) else {
-            self.control.expectations.forget(key);
+            self.control.forget(key);
             return Ok(None);
         };
         if set.metadata.deletion_timestamp.is_some() {
@@ -47,7 +47,10 @@ impl Reconcile for StatefulSets {
             Outcome::Known(history) => history,
             Outcome::NameTaken => return self.count_collision(&set).await,
         };
-        let is_caught_up = self.control.expectations.are_met(key);
+        let replicas =
+            set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1).max(0) as usize;
+        let pause = self.control.pause(&*set, replicas);
+        let is_caught_up = pause.is_none();
         let is_member = |pod: &Pod| ordinal_of(&set, pod).is_some();
         let pods = claim_pods(client, &*set, &self.pods, is_member).await?;
         let (newest, current) = (&history.newest, current_of(&set, &history));
@@ -61,7 +64,8 @@ impl Reconcile for StatefulSets {
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;
-        outcome.map(|()| next_available(&pods, view.min_ready_seconds(), view.now))
+        let again = next_available(&pods, view.min_ready_seconds(), view.now);
+        outcome.map(|()| again.into_iter().chain(pause).min())
     }
 }
 
