@@ -1,5 +1,6 @@
 //! Which rules the gathering roles should have. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
@@ -18,20 +19,30 @@ pub(super) fn plan(all: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
 }
 
 /// The rules of all roles that `role` selects, each once; `None` if it does not gather, or if what it
-/// selects cannot be told.
+/// selects cannot be told. Aggregating roles are looked through, so that cycles come to rest.
 fn gathered(role: &ClusterRole, all: &[&ClusterRole]) -> Option<Vec<PolicyRule>> {
-    let selectors = role.aggregation_rule.as_ref()?.cluster_role_selectors.as_deref();
-    let mut rules: Vec<PolicyRule> = Vec::new();
-    for selector in selectors.unwrap_or_default() {
-        let selector = Selector::try_from(selector.clone()).ok()?;
-        let selected = all.iter().filter(|other| {
-            let labels = other.metadata.labels.clone().unwrap_or_default();
-            other.metadata.name != role.metadata.name && selector.matches(&labels)
-        });
-        for rule in selected.flat_map(|other| other.rules.iter().flatten()) {
-            if !rules.contains(rule) {
-                rules.push(rule.clone());
+    role.aggregation_rule.as_ref()?;
+    let (mut rules, mut seen, mut stack) = (Vec::new(), BTreeSet::new(), vec![role]);
+    let none = BTreeMap::new();
+    while let Some(role) = stack.pop() {
+        if !seen.insert(&role.metadata.name) {
+            continue;
+        }
+        let Some(aggregation) = &role.aggregation_rule else {
+            for rule in role.rules.iter().flatten() {
+                if !rules.contains(rule) {
+                    rules.push(rule.clone());
+                }
             }
+            continue;
+        };
+        for selector in aggregation.cluster_role_selectors.iter().flatten().rev() {
+            let selector = Selector::try_from(selector.clone()).ok()?;
+            stack.extend(
+                all.iter().rev().copied().filter(|other| {
+                    selector.matches(other.metadata.labels.as_ref().unwrap_or(&none))
+                }),
+            );
         }
     }
     Some(rules)
@@ -73,5 +84,21 @@ mod tests {
         all.truncate(3);
         all.drain(..2);
         assert_eq!(verbs(&all), [("admin".to_owned(), String::new())]);
+    }
+
+    /// SYNC-1: one write at a time, each role is written once, even if roles aggregate each other.
+    #[test]
+    fn a_cycle_comes_to_rest_with_a_crash_after_each_write() {
+        let mut all = [
+            role("a", json!({"to-b": "true"}), Some("to-a"), &["stale"]),
+            role("b", json!({"to-a": "true"}), Some("to-b"), &["old"]),
+            role("leaf", json!({"to-b": "true"}), None, &["get"]),
+        ];
+        for at in 0..2 {
+            let (_, rules) = plan(&all).remove(0);
+            Arc::make_mut(&mut all[at]).rules = Some(rules);
+        }
+        assert_eq!(verbs(&all), []);
+        assert!(all.iter().all(|one| one.rules == all[2].rules));
     }
 }

@@ -8,8 +8,10 @@ mod reconcile;
 mod schedule;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
+use kijabi_base::{clock, tasks};
 use kijabi_client::time::now;
 use kijabi_client::{Change, Key, WorkQueue};
 
@@ -28,6 +30,15 @@ pub(crate) fn start(context: &Context) {
         let job = change.latest();
         if let Some(owner) = controller_of(&job.metadata).filter(|one| one.kind == "CronJob") {
             to.add(Key::new(Key::of(&**job).namespace, owner.name.clone()));
+        }
+    });
+    let (to, all) = (queue.clone(), caches.of::<CronJob>());
+    tasks::spawn_until("cronjob-clock", context.term.clone(), async move {
+        loop {
+            clock_jump(clock::wall_ms).await;
+            for cron in all.all() {
+                to.add(Key::of(&*cron));
+            }
         }
     });
     let controller = Arc::new(CronJobs {
@@ -51,5 +62,34 @@ fn on_cron_job(change: &Change<CronJob>, queue: &WorkQueue<Key>) {
     match next.and_then(|schedule| plan::next_look(&schedule, now(), now())) {
         Some(wait) => queue.add_after(Key::of(&**latest), wait),
         None => queue.add(Key::of(&**latest)),
+    }
+}
+
+/// Resolves when the wall clock was set or the machine was suspended. Waits for the next start run on
+/// the monotonic clock and are wrong from then on.
+async fn clock_jump(wall_ms: impl Fn() -> u64) {
+    const PERIOD: Duration = Duration::from_secs(10);
+    const TOLERANCE_MS: u64 = 2_000;
+    let (wall, start) = (wall_ms(), clock::now());
+    while wall_ms().abs_diff(wall + start.elapsed().as_millis() as u64) < TOLERANCE_MS {
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_jump_of_the_clock_is_noticed_in_either_direction() {
+        for after in [0, 7_200_000] {
+            let start = clock::now();
+            clock_jump(|| {
+                let passed = start.elapsed().as_millis() as u64;
+                passed + if passed < 95_000 { 3_600_000 } else { after }
+            })
+            .await;
+            assert_eq!(start.elapsed().as_secs(), 100);
+        }
     }
 }

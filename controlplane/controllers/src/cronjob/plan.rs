@@ -140,7 +140,7 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
     };
     let last = steps.status.last_schedule_time.as_ref().map(|at| at.0);
     let created = cron.metadata.creation_timestamp.as_ref().map(|at| at.0);
-    // A clock that was set back must not stop the schedule until it is where it was.
+    // After the clock was set back, times that have had their job get no second one.
     let since = last.or(created).unwrap_or(now).min(now);
     let deadline = spec.starting_deadline_seconds;
     let earliest = deadline

@@ -144,3 +144,11 @@ fn a_rollout_ends_whatever_the_last_request_was_and_never_takes_too_many() {
         assert!(pods.len() == 7 && pods.iter().all(|pod| is_updated(pod, &set, "new")));
     }
 }
+
+#[test]
+fn a_broken_old_pod_uses_up_max_unavailable() {
+    let set = rolling(json!(1), json!(0));
+    let pods = [("w0", "Ready"), ("w1", "Pending"), ("w2", "Ready")]
+        .map(|(node, state)| pod(&set, node, node, "old", state));
+    assert_eq!(steps(&set, &pods).1, ["w1"]);
+}

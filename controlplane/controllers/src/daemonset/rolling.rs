@@ -1,7 +1,7 @@
 //! Replacing the pods of an old template, a few nodes at a time.
 //!
 //! Owns: `maxUnavailable` and `maxSurge`. Must not know: nodes without a pod, which get one anyway. A
-//! newcomer's trap: an old pod that serves nobody may go at any time; only one that serves is counted.
+//! newcomer's trap: an old pod that serves nobody may go at any time, but counts as unavailable.
 
 use std::sync::Arc;
 
@@ -72,7 +72,10 @@ fn replace<'a>(
     for spot in spots {
         match pair(view, spot) {
             Some((None, Some(old))) if view.is_available(&old) => candidates.push(old),
-            Some((None, Some(old))) => steps.delete.push(old),
+            Some((None, Some(old))) => {
+                unavailable += 1;
+                steps.delete.push(old);
+            }
             Some((Some(new), None)) if view.is_available(&new) => {}
             _ => unavailable += 1,
         }

@@ -62,8 +62,11 @@ impl Reconcile for Deployments {
         let selects = |labels: &BTreeMap<String, String>| selector.matches(labels);
         let owned =
             claims::claim(&self.client, &*deployment, candidates, selects, |_| true).await?;
+        // Only Recreate waits for pods, and counting them is expensive.
+        let is_rolling = super::rounding::is_rolling(&deployment);
+        let running = |set: &ReplicaSet| if is_rolling { 0 } else { self.running_pods(set) };
         let sets: Vec<Set> =
-            owned.iter().map(|set| Set::read(set, &deployment, self.running_pods(set))).collect();
+            owned.iter().map(|set| Set::read(set, &deployment, running(set))).collect();
         let steps = plan(&deployment, &sets, now());
         let mut latest = (*deployment).clone();
         let mut again = None;

@@ -156,6 +156,7 @@ mod tests {
         assert_eq!((status.current_healthy, status.disrupted_pods, again), (Some(3), None, None));
     }
 
+    /// SYNC-1: the plan is one write, after which nothing is left to do.
     #[test]
     fn a_status_that_says_the_same_stays_the_same() {
         let mut budget = budget(json!({"minAvailable": 1}), json!({}));

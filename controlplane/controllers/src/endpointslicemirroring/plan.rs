@@ -247,4 +247,26 @@ mod tests {
         assert_eq!(copies(Some(service(json!({}))), json!({SKIP: "true"})), 0);
         assert_eq!(copies(None, json!({})), 0);
     }
+
+    /// SYNC-1.
+    #[test]
+    fn a_crash_after_any_write_changes_nothing_about_the_end() {
+        let of = |ip: &str, ports: [i32; 2]| {
+            let subsets =
+                ports.map(|port| json!({"addresses": [{"ip": ip}], "ports": [{"port": port}]}));
+            endpoints(json!({}), json!(subsets))
+        };
+        let (service, after) = (service(json!(null)), of("192.0.2.2", [2, 3]));
+        let mut slices = made(plan(Some(&service), Some(&of("192.0.2.1", [1, 2])), &[]));
+        for _ in 0..3 {
+            match plan(Some(&service), Some(&after), &slices).remove(0) {
+                Step::Delete(gone) => slices.retain(|one| *one != gone),
+                Step::Create(new) | Step::Replace(new) => {
+                    slices.retain(|one| one.ports != new.ports);
+                    slices.push(new.into());
+                }
+            }
+        }
+        assert_eq!(slices, made(plan(Some(&service), Some(&after), &[])));
+    }
 }

@@ -135,3 +135,15 @@ fn pods_must_be_known() {
     assert_eq!(conditions(&plan)[1], "ScalingActive=False InvalidSelector");
     assert_eq!(plan.warnings.len(), 2);
 }
+
+/// SYNC-1: after a crash between scaling and writing the status, the same load scales no further, and
+/// a dip scales nothing down, although the history is lost.
+#[test]
+fn a_crash_after_scaling_changes_nothing_about_the_end() {
+    let one = autoscaler(json!([cpu(50)]));
+    let (replicas, _) = run(&one, 2, Ok(vec![Ok(each(2, 100))])).rescale.unwrap();
+    for measured in [each(2, 100), each(4, 50), each(4, 1)] {
+        let plan = run(&one, replicas, Ok(vec![Ok(measured)]));
+        assert_eq!((plan.rescale, plan.status.desired_replicas), (None, 4));
+    }
+}
