@@ -112,7 +112,8 @@ impl Correlator {
                 Some(self.count(note, detail, now, wall))
             }
             EventApi::Series => {
-                let detail = note.action.to_owned();
+                // A series keeps its first message, so a changed object begins a new one.
+                let detail = format!("{} {:?}", note.action, note.about.resource_version);
                 let action = self.count(note, detail, now, wall);
                 // Differs from Kubernetes: a series is written at 2 and then at each power of two,
                 // not once and again when it ends, so that its count is never far behind.
