@@ -65,8 +65,7 @@ async fn watch(
 ) -> anyhow::Result<()> {
     loop {
         let request = http::Request::get(path).body(Vec::new())?;
-        let events =
-            client.request_events::<Object>(request).await?;
+        let events = client.request_events::<Object>(request).await?;
         let mut events = std::pin::pin!(events);
         while let Some(Ok(event)) = events.next().await {
             if let WatchEvent::Added(object) | WatchEvent::Modified(object) = event

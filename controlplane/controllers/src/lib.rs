@@ -54,6 +54,7 @@ mod template;
 #[cfg(test)]
 mod testing;
 mod tokencleaner;
+mod ttl;
 mod worker;
 
 use std::sync::Arc;
@@ -190,6 +191,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     nodeipam::start(&context.account("node-controller"), range);
     nodelifecycle::start(&context.account("node-controller"), options.node_monitor_grace_period);
     tainteviction::start(&context.account("node-controller"));
+    ttl::start(&context.account("ttl-controller"));
     deployment::start(&context.account("deployment-controller"));
     replicaset::start::<ReplicaSet>(&context.account("replicaset-controller"));
     replicaset::start::<ReplicationController>(&context.account("replication-controller"));
