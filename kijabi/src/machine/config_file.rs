@@ -30,6 +30,8 @@ pub(crate) fn expand(arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> 
 fn flag(name: &str, value: &str) -> OsString {
     match value {
         // Switches have no value.
+        // The one argument that is not a flag.
+        address if name == "server" => address.into(),
         "true" => format!("--{name}").into(),
         value => format!("--{name}={value}").into(),
     }
@@ -64,15 +66,14 @@ fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
     };
     let mut found = Vec::new();
     for (name, value) in &map {
-        let value = match value {
+        let values = match value {
             Value::Bool(false) | Value::Null => continue,
-            Value::Array(values) => {
-                let values: Result<Vec<_>, _> = values.iter().map(|it| scalar(name, it)).collect();
-                values?.join(",")
-            }
-            value => scalar(name, value)?,
+            Value::Array(values) => values.as_slice(),
+            value => std::slice::from_ref(value),
         };
-        found.push((name.clone(), value));
+        for value in values {
+            found.push((name.clone(), scalar(name, value)?));
+        }
     }
     Ok(found)
 }
@@ -100,7 +101,12 @@ mod tests {
         let text = "token-ttl: 1h\nupload-certs: true\ndetached: false\nkubelet-port: 1\n\
                     apiserver-cert-extra-sans: [a, b]\n";
         let found = expanded(&["init", "--kubelet-port=2"], text).unwrap();
-        let wanted = ["--token-ttl=1h", "--upload-certs", "--apiserver-cert-extra-sans=a,b"];
+        let wanted = [
+            "--token-ttl=1h",
+            "--upload-certs",
+            "--apiserver-cert-extra-sans=a",
+            "--apiserver-cert-extra-sans=b",
+        ];
         let sorted = |mut flags: Vec<String>| {
             flags.sort_unstable();
             flags

@@ -38,6 +38,10 @@ pub(crate) struct Machine {
     /// More names and addresses for the API server's certificate.
     #[arg(long, value_delimiter = ',')]
     pub(crate) apiserver_cert_extra_sans: Vec<String>,
+    /// A flag of kube-apiserver for this machine, such as audit-log-path=/var/log/audit.log; may be
+    /// repeated.
+    #[arg(long, alias = "kube-apiserver-arg", value_name = "NAME=VALUE")]
+    pub(crate) apiserver_arg: Vec<String>,
     /// Port of the node agent's server.
     #[arg(long, default_value_t = 10250)]
     pub(crate) kubelet_port: u16,
@@ -101,6 +105,9 @@ pub(crate) struct Init {
     /// Upload the control plane's certificates, so that more machines can carry it.
     #[arg(long)]
     pub(crate) upload_certs: bool,
+    /// Encrypt Secrets in the store with a new key, which joining machines and backups receive.
+    #[arg(long)]
+    pub(crate) secrets_encryption: bool,
     /// Bring a cluster back from this file or s3://BUCKET/KEY, which `kijabi backup cluster` has made.
     #[arg(
         long,

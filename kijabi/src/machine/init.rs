@@ -18,8 +18,8 @@ use super::cluster_backup::{Location, Variables};
 use super::preflight::{self, Plan};
 use super::sealed::CertificateKey;
 use super::settings::{Cluster, ControlPlane, Schedule, Settings};
-use super::{cluster_backup, discovery, flags, kubeadm, say, service, takeover};
-use crate::{component, up};
+use super::{cluster_backup, discovery, encryption, flags, kubeadm, say, service, takeover};
+use crate::{cli, component, up};
 
 const STORE_CLIENT_PORT: u16 = 2379;
 const STORE_PEER_PORT: u16 = 2380;
@@ -37,36 +37,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let expires = expires.map(|seconds| clock::wall_ms() / 1_000 + seconds);
     let key = certificate_key(machine, args.upload_certs)?;
 
-    let old = takeover::find(&args)?;
-    let backup = cluster_backup::fetch(args.from_backup.as_ref(), &data).await?;
-    let settings = first_machine(&args, old.as_ref(), backup.as_deref())?;
-    match Settings::load(&data)? {
-        Some(before) if before == settings && settings.restored_from.is_some() => {
-            say(format_args!(
-                "[init] going on with an earlier run, which has brought this cluster here"
-            ));
-            say(format_args!("[init] to do that once more, `kijabi reset` first"));
-        }
-        Some(before) if before == settings => {
-            say(format_args!("[init] going on with an earlier run"));
-        }
-        Some(_) => bail!(
-            "{} belongs to a machine with other settings (with --backup-dir=s3://…, the AWS_ variables \
-             count, too); `kijabi reset` takes it out of its cluster",
-            data.display()
-        ),
-        None => {
-            say(format_args!("[preflight] checking this machine"));
-            preflight::check(&plan(&data, &settings), &machine.ignore_preflight_errors)?;
-            match (backup.as_deref(), &old) {
-                (Some(backup), _) => cluster_backup::restore(backup, &data, &settings)?,
-                (None, Some(old)) => old.take_over(&data, &settings)?,
-                (None, None) => cluster_backup::refuse_rest(&data)?,
-            }
-            settings.save(&data)?;
-        }
-    }
-    cluster_backup::put_in_place(&data)?;
+    let settings = prepare(&args, &data).await?;
     say(format_args!("[init] starting the control plane on {}", settings.node_ip));
     let client = start_and_wait(&data, &settings, machine).await?;
     if let Some(saved) = &settings.restored_from {
@@ -91,6 +62,48 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let join = join_command(server, &token, &ca_pem)?;
     say_how_to_go_on(&data, &join, args.upload_certs.then_some(&key));
     Ok(())
+}
+
+/// Fills the data directory, unless an earlier run has, and returns the machine's settings.
+async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
+    let old = takeover::find(args)?;
+    let backup = cluster_backup::fetch(args.from_backup.as_ref(), data).await?;
+    let settings = first_machine(args, old.as_ref(), backup.as_deref())?;
+    match Settings::load(data)? {
+        Some(before) if before == settings && settings.restored_from.is_some() => {
+            say(format_args!(
+                "[init] going on with an earlier run, which has brought this cluster here"
+            ));
+            say(format_args!("[init] to do that once more, `kijabi reset` first"));
+        }
+        Some(before) if before == settings => {
+            say(format_args!("[init] going on with an earlier run"));
+        }
+        Some(_) => bail!(
+            "{} belongs to a machine with other settings (with --backup-dir=s3://…, the AWS_ variables \
+             count, too); `kijabi reset` takes it out of its cluster",
+            data.display()
+        ),
+        None => {
+            say(format_args!("[preflight] checking this machine"));
+            preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?;
+            match (backup.as_deref(), &old) {
+                (Some(backup), _) => cluster_backup::restore(backup, data, &settings)?,
+                (None, Some(old)) => old.take_over(data, &settings)?,
+                (None, None) => cluster_backup::refuse_rest(data)?,
+            }
+            if args.secrets_encryption {
+                encryption::ensure(&data.join(up::PKI_FOLDER))?;
+            }
+            settings.save(data)?;
+        }
+    }
+    ensure!(
+        !args.secrets_encryption || encryption::find(&data.join(up::PKI_FOLDER)).is_some(),
+        "this cluster was made without --secrets-encryption; docs/cluster.md says how to turn it on"
+    );
+    cluster_backup::put_in_place(data)?;
+    Ok(settings)
 }
 
 /// `key` is that of the control plane's certificates, if they were uploaded.
@@ -208,10 +221,13 @@ pub(super) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlP
         let every = machine.backup_every.clone();
         anyhow::Ok(Schedule { folder, s3, every, keep: machine.backup_keep })
     };
+    let dashed = |flag: &String| format!("--{}", flag.trim_start_matches('-'));
+    let apiserver_args: Vec<_> = machine.apiserver_arg.iter().map(dashed).collect();
+    cli::SecurityFlags::of(&apiserver_args).context("--apiserver-arg")?;
     Ok(ControlPlane {
         bind_port: machine.apiserver_bind_port,
         cert_extra_sans: machine.apiserver_cert_extra_sans.clone(),
-        apiserver_args: Vec::new(),
+        apiserver_args,
         store_client_port: STORE_CLIENT_PORT,
         store_peer_port: STORE_PEER_PORT,
         store_joins: String::new(),

@@ -146,6 +146,8 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     } else {
         let backs_up = args.machine.backup_dir.is_some();
         ensure!(!backs_up, "--backup-dir is for machines of the control plane");
+        let has_flags = !args.machine.apiserver_arg.is_empty();
+        ensure!(!has_flags, "--apiserver-arg is for machines of the control plane");
     }
     say(format_args!("[preflight] checking this machine"));
     let version = client.apiserver_version().await.context("cannot ask for the version")?;

@@ -11,6 +11,7 @@ mod cluster_backup;
 mod config_file;
 mod csr;
 mod discovery;
+mod encryption;
 mod expiry;
 pub(crate) mod flags;
 mod holder;

@@ -24,7 +24,7 @@ use super::cluster_backup::Keeper;
 use super::identity::NodeIdentity;
 use super::servers::Servers;
 use super::settings::{ControlPlane, Settings};
-use super::{expiry, flags, holder, skew, stored};
+use super::{encryption, expiry, flags, holder, skew, stored};
 use crate::{cli, component, up};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
@@ -301,7 +301,7 @@ fn apiserver_config(
 ) -> anyhow::Result<kijabi_apiserver::Config> {
     let service_cidr = settings.cluster.service_cidr.parse();
     let flags = cli::SecurityFlags::of(&plane.apiserver_args).context("apiserver-args")?;
-    Ok(flags.apply(kijabi_apiserver::Config {
+    let mut config = flags.apply(kijabi_apiserver::Config {
         listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
         advertise_address: Some(settings.node_ip),
         etcd_endpoints: vec![up::store_socket(data)],
@@ -312,7 +312,11 @@ fn apiserver_config(
         service_account_issuers: settings.cluster.service_account_issuers.clone(),
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()
-    }))
+    });
+    if config.encryption_provider_config.is_none() {
+        config.encryption_provider_config = encryption::find(&config.pki_dir);
+    }
+    Ok(config)
 }
 
 /// Ends the balancer when it is dropped, and not before: its clients need it to the last.

@@ -23,8 +23,9 @@ const FILES: [(&str, &str); 6] = [
     ("etcd/ca.key", "etcd-ca.key"),
 ];
 
-/// Another authority whose clients count: only where a cluster had one before.
-const CLIENT_AUTHORITY: &str = "client-ca.crt";
+/// Files that are shared if the cluster has them, under their own names.
+const OPTIONAL_FILES: [&str; 4] =
+    ["client-ca.crt", "front-proxy-ca.crt", "front-proxy-ca.key", super::encryption::FILE];
 
 /// The key of one upload: 64 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq)]
@@ -94,7 +95,7 @@ pub(crate) fn seal(
 ) -> anyhow::Result<BTreeMap<String, ByteString>> {
     let mut files = read_files(pki)?;
     let mut sealed = BTreeMap::new();
-    for (file, name) in FILES.into_iter().chain([(CLIENT_AUTHORITY, CLIENT_AUTHORITY)]) {
+    for (file, name) in FILES.into_iter().chain(OPTIONAL_FILES.map(|file| (file, file))) {
         if let Some(text) = files.remove(file) {
             sealed.insert(name.to_owned(), ByteString(key.seal(&text)));
         }
@@ -104,18 +105,14 @@ pub(crate) fn seal(
 
 /// The files that every machine of the control plane must have the same, by their path in `pki`.
 pub(crate) fn read_files(pki: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-    let one = |(file, _): &(&str, &str)| {
+    let one = |file: &str| {
         let path = pki.join(file);
         let text =
             std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(((*file).to_owned(), text))
+        Ok((file.to_owned(), text))
     };
-    let mut files: BTreeMap<_, _> = FILES.iter().map(one).collect::<anyhow::Result<_>>()?;
-    if pki.join(CLIENT_AUTHORITY).exists() {
-        let (name, text) = one(&(CLIENT_AUTHORITY, CLIENT_AUTHORITY))?;
-        files.insert(name, text);
-    }
-    Ok(files)
+    let present = OPTIONAL_FILES.into_iter().filter(|file| pki.join(file).exists());
+    FILES.into_iter().map(|(file, _)| file).chain(present).map(one).collect()
 }
 
 /// Writes the files of the Secret's data to `pki`.
@@ -130,8 +127,10 @@ pub(crate) fn unseal(
             data.get(name).with_context(|| format!("the uploaded certificates have no {name}"))?;
         opened.insert(file.to_owned(), key.open(&sealed.0)?);
     }
-    if let Some(sealed) = data.get(CLIENT_AUTHORITY) {
-        opened.insert(CLIENT_AUTHORITY.to_owned(), key.open(&sealed.0)?);
+    for file in OPTIONAL_FILES {
+        if let Some(sealed) = data.get(file) {
+            opened.insert(file.to_owned(), key.open(&sealed.0)?);
+        }
     }
     write_files(pki, &opened)
 }
@@ -142,7 +141,7 @@ pub(crate) fn write_files(pki: &Path, files: &BTreeMap<String, Vec<u8>>) -> anyh
         Ok((file, files.get(file).with_context(|| format!("{file} is missing"))?))
     };
     let found: Vec<_> = FILES.into_iter().map(one).collect::<anyhow::Result<_>>()?;
-    let more = files.get(CLIENT_AUTHORITY).map(|text| (CLIENT_AUTHORITY, text));
+    let more = OPTIONAL_FILES.into_iter().filter_map(|file| Some((file, files.get(file)?)));
     found.into_iter().chain(more).try_for_each(|(file, text)| write_file(pki, file, text))
 }
 

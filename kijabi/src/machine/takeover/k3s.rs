@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::arguments::Arguments;
 use super::{Cluster, Old, names_in, objects, served_range};
+use crate::machine::encryption;
 
 /// Where k3s is told how to be.
 pub(super) const SETTINGS: &str = "/etc/rancher/k3s/config.yaml";
@@ -33,6 +34,10 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
     let current = tls.join("service.current.key");
     let signer = if current.exists() { current } else { tls.join("service.key") };
     files.insert("sa.key".into(), super::read(&signer)?);
+    let secrets_encryption = folder.join("cred/encryption-config.json");
+    if secrets_encryption.exists() {
+        files.insert(encryption::FILE.into(), super::read(&secrets_encryption)?);
+    }
 
     let data = folder.join("db/etcd");
     if snapshot.is_none() && !data.exists() && folder.join("db/state.db").exists() {

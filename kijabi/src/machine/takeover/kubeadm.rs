@@ -9,19 +9,21 @@ use anyhow::Context as _;
 
 use super::arguments::Arguments;
 use super::{Cluster, Old, names_in, objects, served_range};
+use crate::machine::encryption;
 use crate::machine::flags::POD_NETWORK_CIDR;
 
 /// What the manifests call the folder.
 const FOLDER: &str = "/etc/kubernetes";
 /// What kubeadm tells kube-apiserver, which needs no word if it is not taken over: it is done here, too, or
 /// is about things that are not there.
-const USUAL: [&str; 29] = [
+const USUAL: [&str; 30] = [
     "advertise-address",
     "allow-privileged",
     "authorization-mode",
     "client-ca-file",
     "enable-admission-plugins",
     "enable-bootstrap-token-auth",
+    "encryption-provider-config",
     "etcd-cafile",
     "etcd-certfile",
     "etcd-keyfile",
@@ -64,22 +66,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
     };
     let api = manifest("kube-apiserver")?;
     let controllers = manifest("kube-controller-manager")?;
-    let file = |arguments: &Arguments, flag: &str, usual: &str| {
-        let path =
-            arguments.get(flag).map_or_else(|| format!("{FOLDER}/pki/{usual}"), str::to_owned);
-        place_of(folder, &path)
-    };
-
-    let mut files = BTreeMap::new();
-    let mut take = |name: &str, path: PathBuf| -> anyhow::Result<()> {
-        files.insert(name.to_owned(), super::read(&path)?);
-        Ok(())
-    };
-    take("ca.crt", file(&api, "client-ca-file", "ca.crt"))?;
-    take("ca.key", file(&controllers, "cluster-signing-key-file", "ca.key")).context(
-        "the key of the cluster's authority has to be on this machine: it signs the certificates of nodes",
-    )?;
-    take("sa.key", file(&api, "service-account-signing-key-file", "sa.key"))?;
+    let files = keys(folder, &api, &controllers)?;
     let data = match snapshot {
         Some(_) => PathBuf::new(),
         None => {
@@ -88,22 +75,8 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
             PathBuf::from(etcd.get("data-dir").unwrap_or("/var/lib/etcd"))
         }
     };
-    // One that etcd has elsewhere stays there: the store gets an authority of its own.
-    let etcd = folder.join("pki/etcd");
-    if etcd.join("ca.key").exists() {
-        take("etcd/ca.crt", etcd.join("ca.crt"))?;
-        take("etcd/ca.key", etcd.join("ca.key"))?;
-    }
-    let mut public = Vec::new();
-    for path in api.all("service-account-key-file") {
-        public.extend(super::read(&place_of(folder, &path))?);
-        public.push(b'\n');
-    }
-    if !public.is_empty() {
-        files.insert("sa.pub".into(), public);
-    }
-
-    let (names, service_dns_domain) = names_in(&file(&api, "tls-cert-file", "apiserver.crt"))?;
+    let (names, service_dns_domain) =
+        names_in(&file(folder, &api, "tls-cert-file", "apiserver.crt"))?;
     let left_out = api.names().filter(|name| match *name {
         "authorization-mode" => api.get(name) != Some("Node,RBAC"),
         "enable-admission-plugins" => api.get(name) != Some("NodeRestriction"),
@@ -135,4 +108,50 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
         objects: objects(&data, snapshot)?,
         left_out,
     })
+}
+
+/// The file that a flag names, or the one called `usual` in kubeadm's PKI directory.
+fn file(folder: &Path, arguments: &Arguments, flag: &str, usual: &str) -> PathBuf {
+    arguments
+        .get(flag)
+        .map_or_else(|| folder.join("pki").join(usual), |path| place_of(folder, path))
+}
+
+/// The keys and authorities that stay in use, by their names in our PKI directory.
+fn keys(
+    folder: &Path,
+    api: &Arguments,
+    controllers: &Arguments,
+) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+    let mut files = BTreeMap::new();
+    let mut take = |name: &str, path: PathBuf| -> anyhow::Result<()> {
+        files.insert(name.to_owned(), super::read(&path)?);
+        Ok(())
+    };
+    take("ca.crt", file(folder, api, "client-ca-file", "ca.crt"))?;
+    take("ca.key", file(folder, controllers, "cluster-signing-key-file", "ca.key")).context(
+        "the key of the cluster's authority has to be on this machine: it signs the certificates of nodes",
+    )?;
+    take("sa.key", file(folder, api, "service-account-signing-key-file", "sa.key"))?;
+    if let Some(path) = api.get("encryption-provider-config") {
+        take(encryption::FILE, place_of(folder, path))?;
+    }
+    // An authority whose key is kept elsewhere is replaced by a new one.
+    for authority in ["etcd/ca", "front-proxy-ca"] {
+        let [certificate, key] = ["crt", "key"].map(|ending| format!("{authority}.{ending}"));
+        let pki = folder.join("pki");
+        if pki.join(&key).exists() {
+            take(&certificate, pki.join(&certificate))?;
+            take(&key, pki.join(&key))?;
+        }
+    }
+    let mut public = Vec::new();
+    for path in api.all("service-account-key-file") {
+        public.extend(super::read(&place_of(folder, &path))?);
+        public.push(b'\n');
+    }
+    if !public.is_empty() {
+        files.insert("sa.pub".into(), public);
+    }
+    Ok(files)
 }

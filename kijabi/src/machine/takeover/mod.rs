@@ -22,7 +22,7 @@ use kijabi_server::backup::{HashCheck, Import, Source};
 use x509_parser::extensions::GeneralName;
 
 use super::settings::{Cluster, Settings};
-use super::{cluster_backup, flags, say, sealed};
+use super::{cluster_backup, encryption, flags, say, sealed};
 use crate::up;
 
 /// What a certificate of an API server is always for, before the cluster's domain.
@@ -87,7 +87,9 @@ impl Old {
             // Whoever took a snapshot may have let the old cluster go on.
             cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
             let survey = survey::Survey::of(&staging.join(up::STORE_FOLDER))?;
-            survey.check()?;
+            if !self.files.contains_key(encryption::FILE) {
+                survey.check()?;
+            }
             found = Some(survey);
             let pki = data.join(up::PKI_FOLDER);
             self.files.iter().try_for_each(|(file, text)| sealed::write_file(&pki, file, text))
@@ -101,7 +103,7 @@ impl Old {
         }
         if !self.left_out.is_empty() {
             say(format_args!(
-                "[takeover] settings that were not taken over: {}",
+                "[takeover] settings that were not taken over (see --apiserver-arg): {}",
                 self.left_out.join(", ")
             ));
         }

@@ -70,12 +70,12 @@ impl Survey {
         survey
     }
 
-    /// An error if something cannot be read.
+    /// An error if something is encrypted.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         ensure!(
             self.encrypted.is_empty(),
-            "{} objects are encrypted, such as {}, and cannot be read here: let the old cluster write them in plain \
-             text first (docs/migrate.md, \"Encrypted Secrets\")",
+            "{} objects are encrypted, such as {}, and the old cluster's settings name no file with \
+             their keys (docs/migrate.md, \"Encrypted Secrets\")",
             self.encrypted.len(),
             self.encrypted[0]
         );
