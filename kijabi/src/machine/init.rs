@@ -40,6 +40,9 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let settings = prepare(&args, &data).await?;
     say(format_args!("[init] starting the control plane on {}", settings.node_ip));
     let client = start_and_wait(&data, &settings, machine).await?;
+    if args.from_k3s.is_some() {
+        takeover::release_nodes(&client).await?;
+    }
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
         cluster_backup::forget_old_machines(&client, &settings.node_name, saved).await?;

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use serde_json::Value;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::{Value, json};
 
 use super::arguments::Arguments;
 use super::{Cluster, Old, names_in, objects, served_range};
@@ -16,6 +19,8 @@ use crate::machine::encryption;
 /// Where k3s is told how to be.
 pub(super) const SETTINGS: &str = "/etc/rancher/k3s/config.yaml";
 const UNIT: &str = "/etc/systemd/system/k3s.service";
+const NODE_FINALIZERS: [&str; 2] =
+    ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller"];
 
 /// Reads the cluster of `folder`, with the objects of `snapshot` if there is one.
 pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old> {
@@ -79,6 +84,25 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
         objects: objects(&data, snapshot)?,
         left_out,
     })
+}
+
+/// Removes the finalizers of k3s' own controllers from all Nodes, which could never be deleted otherwise.
+pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<()> {
+    let nodes: Api<Node> = Api::all(client.clone());
+    for node in nodes.list(&ListParams::default()).await.context("cannot list the nodes")? {
+        let stale =
+            node.finalizers().iter().filter(|name| NODE_FINALIZERS.contains(&name.as_str()));
+        let stale: Vec<_> = stale.collect();
+        if !stale.is_empty() {
+            let name = node.name_any();
+            let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": stale}});
+            let patched =
+                nodes.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
+            patched
+                .with_context(|| format!("cannot remove k3s' finalizers from the node {name}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// What the server was started with: by its unit, and by its settings where the unit says nothing.

@@ -24,6 +24,7 @@ use x509_parser::extensions::GeneralName;
 use super::settings::{Cluster, Settings};
 use super::{cluster_backup, encryption, flags, say, sealed};
 use crate::up;
+pub(super) use k3s::release_nodes;
 
 /// What a certificate of an API server is always for, before the cluster's domain.
 const SERVICE_NAME: &str = "kubernetes.default.svc.";
