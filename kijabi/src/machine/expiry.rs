@@ -41,6 +41,11 @@ pub(crate) fn is_due(path: &Path, now_seconds: u64) -> bool {
     read(path).is_none_or(|certificate| certificate.not_after < now_seconds + LEFT_MIN_SECONDS)
 }
 
+/// Whether the file has a certificate that has not expired.
+pub(crate) fn is_valid(path: &Path) -> bool {
+    read(path).is_some_and(|certificate| certificate.not_after > clock::wall_ms() / 1_000)
+}
+
 /// The certificates of the machine with this data folder.
 pub(crate) fn all(data: &Path) -> Vec<Certificate> {
     let folders = ["pki", "pki/etcd", "node"].map(|folder| data.join(folder));

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::pki::write_private;
 use kijabi_base::clock;
@@ -63,6 +63,11 @@ impl NodeIdentity {
         self.path("client.pem").exists() && self.path("ca.crt").exists()
     }
 
+    /// Whether the API servers still accept the client certificate.
+    pub(crate) fn can_authenticate(&self) -> bool {
+        expiry::is_valid(&self.path("client.pem"))
+    }
+
     /// Keeps the certificate of the node's own server.
     pub(crate) fn put_serving(&self, cert: &str, key: &str, ca_pem: &str) -> anyhow::Result<()> {
         self.put("ca.crt", ca_pem)?;
@@ -92,7 +97,29 @@ impl NodeIdentity {
     }
 
     /// Asks for the certificates that are missing or near their end, through the API at `server`.
+    ///
+    /// A failure is an error only if the node cannot work with the certificates it has; otherwise
+    /// the next check of their expiry tries again.
     pub(crate) async fn renew(
+        &self,
+        node: &str,
+        address: IpAddr,
+        server: SocketAddr,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            self.can_authenticate(),
+            "this node's certificate has expired: run `kijabi join` again with a new token; its pods stay"
+        );
+        match self.request_due(node, address, server).await {
+            Err(error) if expiry::is_valid(&self.path("serving.crt")) => {
+                tracing::warn!("cannot renew the node's certificates: {error:#}");
+                Ok(())
+            }
+            renewed => renewed,
+        }
+    }
+
+    async fn request_due(
         &self,
         node: &str,
         address: IpAddr,

@@ -15,7 +15,6 @@ use kijabi_credentials::BootstrapToken;
 use kijabi_proto::etcdserverpb as pb;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
-use serde_json::json;
 
 use super::bootstrap_token;
 use super::csr::{self, Purpose};
@@ -49,6 +48,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
             say(format_args!("[join] going on with an earlier run"));
             if !args.control_plane {
                 follow_cluster(&args, &data, &mut settings).await?;
+                replace_expired_certificate(&args, &data, &settings.node_name).await?;
             }
             settings
         }
@@ -95,6 +95,33 @@ async fn follow_cluster(
     Ok(())
 }
 
+/// Gets a new certificate by the token, for a worker that was off until its own had expired.
+async fn replace_expired_certificate(
+    args: &flags::Join,
+    data: &Path,
+    node: &str,
+) -> anyhow::Result<()> {
+    let identity = NodeIdentity::new(data);
+    if identity.can_authenticate() {
+        return Ok(());
+    }
+    let ca_pem = identity.ca_pem()?;
+    let client = bootstrap_client(resolve(&args.server).await?, &ca_pem, &args.token.parse()?)?;
+    identity.put_client(&csr::sign(&client, node, Purpose::Client).await?, &ca_pem)?;
+    say(format_args!("[join] the cluster has replaced this node's expired certificate"));
+    crate::down::stop_running(data).await?;
+    Ok(())
+}
+
+fn bootstrap_client(
+    server: SocketAddr,
+    ca_pem: &str,
+    token: &BootstrapToken,
+) -> anyhow::Result<Client> {
+    let auth = AuthInfo { token: Some(bootstrap_token::text(token).into()), ..AuthInfo::default() };
+    api_client(server, Some(ca_pem), auth)
+}
+
 fn trust(args: &flags::Join) -> Trust {
     Trust {
         ca_cert_hashes: args.discovery_token_ca_cert_hash.clone(),
@@ -135,9 +162,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let server = resolve(&args.server).await?;
     say(format_args!("[join] looking at the cluster at {server}"));
     let ca_pem = discovery::discover(server, &token, &trust(args)).await?;
-    let auth: AuthInfo = serde_json::from_value(json!({"token": bootstrap_token::text(&token)}))
-        .context("a token is a credential")?;
-    let client = api_client(server, Some(&ca_pem), auth)?;
+    let client = bootstrap_client(server, &ca_pem, &token)?;
     let cluster = kubeadm::cluster(&client).await?;
     let mut settings = init::machine_settings(&args.machine, cluster)?;
     settings.api_servers = vec![server];

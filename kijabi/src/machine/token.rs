@@ -14,7 +14,7 @@ use kube::{Api, Client};
 
 use super::bootstrap_token;
 use super::settings::Settings;
-use super::{flags, init, kubeadm, say};
+use super::{discovery, flags, init, kubeadm, say};
 use crate::{component, up};
 
 /// Runs one of the subcommands.
@@ -37,11 +37,15 @@ pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
             let token = given.unwrap_or_else(bootstrap_token::random);
             let expires = bootstrap_token::ttl(&ttl).context("--ttl")?;
             let expires = expires.map(|seconds| clock::wall_ms() / 1_000 + seconds);
-            kubeadm::put_token(&client(&data).await?, &token, expires, &description).await?;
+            let client = client(&data).await?;
+            kubeadm::put_token(&client, &token, expires, &description).await?;
             if !print_join_command {
                 say(format_args!("{}", bootstrap_token::text(&token)));
                 return Ok(());
             }
+            // Scripts run the command at once, and it fails until the token has signed cluster-info.
+            init::until("the token", &data, async || discovery::is_signed(&client, &token).await)
+                .await?;
             let join = join_command(&data, &token)?;
             match certificate_key {
                 Some(key) => say(format_args!("{join} --control-plane --certificate-key {key}")),
