@@ -1,23 +1,27 @@
 //! `kijabi reset`: takes this machine out of its cluster and removes what it left.
 //!
-//! Owns: the steps and their order: first the cluster is told, while this machine still can, then
-//! the roles stop, then the files go. What the cluster cannot be told any more is said, not waited
-//! for.
+//! The store member leaves while it can still vote, then the roles stop, the Node is deleted and the
+//! files go. What the cluster cannot be told any more is reported, not waited for.
 
 use std::io::BufRead as _;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::pki::StorePki;
 use kube::Api;
 use kube::api::DeleteParams;
 
+use super::servers::Servers;
 use super::settings::Settings;
-use super::{flags, say, service, token};
+use super::{flags, say, service};
 use crate::member::{Access, client::Client as StoreClient};
-use crate::{cli, down, up};
+use crate::{cli, component, down, up};
+
+/// How long one API server may take to delete the Node.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
@@ -28,14 +32,21 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
     }
     ensure!(args.force || is_agreed(data)?, "aborted reset operation");
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
-    if let Some(settings) = Settings::load(&data)? {
-        for left in [leave_store(&data, &settings).await, leave_nodes(&data, &settings).await] {
-            if let Err(error) = left {
-                say(format_args!("[reset] the cluster still knows this machine: {error:#}"));
-            }
+    let report = |left: anyhow::Result<()>| {
+        if let Err(error) = left {
+            say(format_args!("[reset] the cluster still knows this machine: {error:#}"));
         }
+    };
+    let settings = Settings::load(&data)?;
+    if let Some(settings) = &settings {
+        report(leave_store(&data, settings).await);
     }
     service::remove_unit(&data)?;
+    down::stop_running(&data).await?;
+    // Only now: a running agent would register its Node again.
+    if let Some(settings) = &settings {
+        report(delete_node(&data, settings).await);
+    }
     down::down(cli::Down { data: cli::DataDir { data_dir: data.clone() } }).await?;
     unlink_kubeconfig(&data);
     std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
@@ -81,7 +92,8 @@ async fn leave_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn leave_nodes(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+/// Deletes the Node through the API server of another machine, if there is one.
+async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if settings.control_plane.is_none() {
         say(format_args!(
             "[reset] to remove the node from the cluster: kubectl delete node {}",
@@ -89,9 +101,23 @@ async fn leave_nodes(data: &Path, settings: &Settings) -> anyhow::Result<()> {
         ));
         return Ok(());
     }
-    let nodes: Api<Node> = Api::all(token::client(data).await?);
-    let deleted = nodes.delete(&settings.node_name, &DeleteParams::default()).await;
-    deleted.context("the node cannot be deleted").map(|_| ())
+    let kubeconfig = std::fs::read_to_string(data.join(up::ADMIN_KUBECONFIG))?;
+    let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
+    let mut outcome = Ok(());
+    for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
+        let nodes: Api<Node> = Api::all(component::client_via(&kubeconfig, server).await?);
+        let params = DeleteParams::default();
+        outcome =
+            match tokio::time::timeout(DELETE_TIMEOUT, nodes.delete(&settings.node_name, &params))
+                .await
+            {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Ok(()),
+                Ok(Err(error)) => Err(error.into()),
+                Err(_) => Err(anyhow!("{server} does not answer")),
+            };
+    }
+    outcome.context("the node cannot be deleted")
 }
 
 /// Removes the link that `init` made, and nobody else's file.
