@@ -185,8 +185,9 @@ case $command in
         if [ -z "${KIJABI_BINARY:-}" ]; then
             scripts/install.sh build
             source scripts/env.sh
-            cargo build --profile quick --locked -p kijabi
-            KIJABI_BINARY="$CARGO_TARGET_DIR/quick/kijabi"
+            # The build that `make up` and `make test` use, too.
+            cargo build --locked --workspace --bins --examples
+            KIJABI_BINARY="$CARGO_TARGET_DIR/debug/kijabi"
         fi
         up "$@"
         ;;
