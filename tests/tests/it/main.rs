@@ -14,6 +14,7 @@ mod machine_faults;
 mod machine_figures;
 mod machine_lost;
 mod machine_upgrade;
+mod machine_upkeep;
 mod machines;
 mod operator;
 mod packages;

@@ -10,11 +10,12 @@ use kijabi_tests::s3::Store;
 use kijabi_tests::{kubectl, process};
 
 use super::machines::{TOKEN, until};
-use super::takeover;
+use super::{machine_upkeep, takeover};
 
 const IMAGE: &str = "--image=localhost/echo-hname:v1 --image-pull-policy=Never";
 /// The API server of the cluster that came back.
 const SERVER: &str = "https://192.168.1.102:6443";
+const READ_SECRET: &str = "get secret kept -o jsonpath={.data.word}";
 const TRUSTING: &str = "--discovery-token-unsafe-skip-ca-verification";
 const ON_WORKER: &str = r#"--overrides={"spec":{"nodeName":"w1-k8s"}}"#;
 
@@ -64,13 +65,18 @@ fn container(lab: &Lab, asked: &str, pod: &str) -> String {
 
 #[test]
 fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
-    let lab = Lab::start(3, 2);
+    let lab = Lab::start_with(3, 2, &["--secrets-encryption"]);
     kijabi(&lab, "w1-k8s", &format!("demo-image --data-dir {}", lab.data("w1-k8s"))).unwrap();
     lab.kubectl("m-k8s", &format!("run stays {IMAGE} {ON_WORKER}")).unwrap();
     let before = container(&lab, "m-k8s", "stays");
     lab.kubectl("m-k8s", "create configmap kept").unwrap();
     let token = lab.kubectl("m-k8s", "create token default").unwrap();
 
+    secrets_are_encrypted_with_one_key(&lab);
+    machine_upkeep::expired_and_deleted_tokens_are_refused(&lab);
+    machine_upkeep::a_worker_with_an_expired_certificate_joins_again(&lab);
+    machine_upkeep::certificates_renew_themselves(&lab);
+    machine_upkeep::a_master_is_reset_and_joins_during_an_election(&lab);
     a_lost_machine_is_replaced_by_one_command(&lab);
 
     // On a machine that is not lost.
@@ -92,6 +98,7 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
 
     let found = lab.kubectl("w2-k8s", "get configmap -o name").unwrap();
     assert!(found.contains("kept") && !found.contains("later"), "{found}");
+    assert_eq!(lab.kubectl("w2-k8s", READ_SECRET).unwrap(), "c2VzYW1l");
     let nodes = lab.kubectl("w2-k8s", "get nodes -o name").unwrap();
     assert_eq!(nodes, "node/w1-k8s\nnode/w2-k8s\n", "the old control plane is cleaned up");
     let kubectl = kubectl::program("1.36").display().to_string();
@@ -111,6 +118,15 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
     );
     // There are machines that belong to no cluster any more.
     takeover::a_cluster_of_kubeadm_goes_on(&lab, &PathBuf::from(beside(&lab, "old")));
+    takeover::a_cluster_of_k3s_goes_on(&lab, &PathBuf::from(beside(&lab, "k3s")));
+}
+
+fn secrets_are_encrypted_with_one_key(lab: &Lab) {
+    lab.kubectl("m-k8s", "create secret generic kept --from-literal=word=sesame").unwrap();
+    assert_eq!(lab.kubectl("m2-k8s", READ_SECRET).unwrap(), "c2VzYW1l");
+    let store = format!("--endpoints=unix://{}/store.sock", lab.data("m-k8s"));
+    let stored = lab.run("m-k8s", &["etcdctl", &store, "get", "/registry/secrets/default/kept"]);
+    assert!(said(&stored).unwrap().contains("k8s:enc:secretbox:v1:key1:"), "{stored:?}");
 }
 
 /// On the machine `w2-k8s`; the worker `w1-k8s` follows.

@@ -1,4 +1,4 @@
-//! A cluster that kubeadm has made goes on here.
+//! A cluster that kubeadm or k3s has made goes on here.
 //!
 //! Owns: what such a cluster leaves on a machine: keys made by openssl, manifests, a kubeconfig, and the
 //! data folder of an etcd with objects as kube-apiserver stores them.
@@ -31,7 +31,7 @@ struct Old {
     token: String,
 }
 
-fn openssl(folder: &Path, commands: &[&str]) {
+pub(crate) fn openssl(folder: &Path, commands: &[&str]) {
     for command in commands {
         let mut openssl = Command::new("openssl");
         process::succeed(openssl.args(command.split_whitespace()).current_dir(folder));
@@ -97,12 +97,18 @@ fn token(pki: &Path) -> String {
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(fs::read(pki.join("signature")).unwrap()))
 }
 
-fn objects() -> Vec<(&'static str, Value)> {
-    let object = |kind: &str, namespace: &str, name: &str| {
-        let metadata = json!({"name": name, "namespace": namespace, "uid": format!("u-{name}"),
-                              "creationTimestamp": "2024-01-01T00:00:00Z"});
-        json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})
-    };
+fn object(kind: &str, namespace: &str, name: &str) -> Value {
+    let metadata = json!({"name": name, "namespace": namespace, "uid": format!("u-{name}"),
+                          "creationTimestamp": "2024-01-01T00:00:00Z"});
+    json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})
+}
+
+/// An object as kube-apiserver stores it.
+fn stored(object: &Value) -> Vec<u8> {
+    protobuf::encode(object, type_of_kind("", "v1", object["kind"].as_str().unwrap()).unwrap())
+}
+
+fn objects() -> Vec<(&'static str, Vec<u8>)> {
     let mut map = object("ConfigMap", "default", "kept");
     map["data"] = json!({"from": "kubeadm"});
     let mut own = object("Pod", "kube-system", "kube-apiserver-m3-k8s");
@@ -110,31 +116,27 @@ fn objects() -> Vec<(&'static str, Value)> {
     own["spec"] = json!({"nodeName": MACHINE, "hostNetwork": true,
                          "containers": [{"name": "kube-apiserver", "image": "registry.k8s.io/kube-apiserver:v1.30.0"}]});
     vec![
-        ("configmaps/default/kept", map),
-        ("serviceaccounts/default/robot", object("ServiceAccount", "default", "robot")),
-        ("pods/kube-system/kube-apiserver-m3-k8s", own),
+        ("configmaps/default/kept", stored(&map)),
+        ("serviceaccounts/default/robot", stored(&object("ServiceAccount", "default", "robot"))),
+        ("pods/kube-system/kube-apiserver-m3-k8s", stored(&own)),
+        ("unheardof/default/x", b"k8s\0".to_vec()),
     ]
 }
 
 /// An etcd with these objects that was killed.
-fn make_etcd() -> tempfile::TempDir {
+fn make_etcd(objects: Vec<(&str, Vec<u8>)>) -> tempfile::TempDir {
     let member = Member::start(Kind::Debians);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut kv = member.client().await.kv();
-        let mut put = async |key: &str, value: Vec<u8>| {
+        for (key, value) in objects {
             let request = PutRequest {
                 key: format!("/registry/{key}").into_bytes().into(),
                 value: value.into(),
                 ..PutRequest::default()
             };
             kv.put(request).await.unwrap();
-        };
-        for (key, object) in objects() {
-            let kind = type_of_kind("", "v1", object["kind"].as_str().unwrap()).unwrap();
-            put(key, protobuf::encode(&object, kind)).await;
         }
-        put("unheardof/default/x", b"k8s\0".to_vec()).await;
     });
     member.kill()
 }
@@ -143,7 +145,7 @@ fn old_cluster(folder: &Path) -> Old {
     let kubernetes = folder.join("kubernetes");
     let (pki, manifests) = (kubernetes.join("pki"), kubernetes.join("manifests"));
     make_pki(&pki);
-    let etcd = make_etcd();
+    let etcd = make_etcd(objects());
     fs::create_dir(&manifests).unwrap();
     let data = format!("--data-dir={}", etcd.path().join("data").display());
     let advertised = format!("--advertise-address={ADDRESS}");
@@ -198,4 +200,81 @@ pub(crate) fn a_cluster_of_kubeadm_goes_on(lab: &Lab, folder: &Path) {
         || Ok(ask(&conf, "get pods -n kube-system -o name")),
         |pods| !pods.contains("kube-apiserver"),
     );
+}
+
+/// A k3s server's directory: one ECDSA authority for servers and one for clients, Secrets encrypted
+/// with `aescbc`, and a Node with k3s' finalizer. Returns the directory that holds etcd's data.
+fn k3s_server(folder: &Path) -> tempfile::TempDir {
+    let tls = folder.join("tls");
+    make_pki(&tls);
+    let mut secret = object("Secret", "default", "kept");
+    secret["data"] = json!({"from": STANDARD.encode("k3s")});
+    fs::write(tls.join("plain"), stored(&secret)).unwrap();
+    for name in ["server-ca", "client-ca"] {
+        openssl(
+            &tls,
+            &[
+                &format!("ecparam -name prime256v1 -genkey -noout -out {name}.key"),
+                &format!("req -new -key {name}.key -subj /CN=k3s-{name}@1700000000 -out ca.csr"),
+                &format!(
+                    "x509 -req -in ca.csr -signkey {name}.key -days 3650 -extfile ca.ext -out {name}.crt"
+                ),
+            ],
+        );
+    }
+    openssl(
+        &tls,
+        &[
+            "x509 -req -in leaf.csr -CA server-ca.crt -CAkey server-ca.key -extfile server.ext -out serving-kube-apiserver.crt",
+            "x509 -req -in leaf.csr -CA client-ca.crt -CAkey client-ca.key -extfile client.ext -out admin.crt",
+            &format!(
+                "enc -aes-256-cbc -K {} -iv {} -in plain -out sealed",
+                "01".repeat(32),
+                "02".repeat(16)
+            ),
+        ],
+    );
+    fs::copy(tls.join("sa.key"), tls.join("service.key")).unwrap();
+    let keys = json!([{"name": "aescbckey", "secret": STANDARD.encode([1; 32])}]);
+    let config = json!({
+        "kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
+        "resources": [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}, {"identity": {}}]}],
+    });
+    fs::create_dir(folder.join("cred")).unwrap();
+    fs::write(folder.join("cred/encryption-config.json"), config.to_string()).unwrap();
+
+    let sealed = fs::read(tls.join("sealed")).unwrap();
+    let mut node = object("Node", "", "agent");
+    node["metadata"]["finalizers"] = json!(["wrangler.cattle.io/node"]);
+    let etcd = make_etcd(vec![
+        (
+            "secrets/default/kept",
+            [b"k8s:enc:aescbc:v1:aescbckey:".as_slice(), &[2; 16], &sealed].concat(),
+        ),
+        ("serviceaccounts/default/robot", stored(&object("ServiceAccount", "default", "robot"))),
+        ("minions/agent", stored(&node)),
+    ]);
+    fs::create_dir(folder.join("db")).unwrap();
+    std::os::unix::fs::symlink(etcd.path().join("data"), folder.join("db/etcd")).unwrap();
+    etcd
+}
+
+/// On `m2-k8s`, which must belong to no cluster; `folder` is a place of its own.
+pub(crate) fn a_cluster_of_k3s_goes_on(lab: &Lab, folder: &Path) {
+    let _etcd = k3s_server(folder);
+    let machine = as_machine(lab, "m2-k8s", "192.168.1.11");
+    kijabi(lab, "m2-k8s", &format!("init --from-k3s={} {machine}", folder.display())).unwrap();
+    let tls = folder.join("tls").display().to_string();
+    let ask = |credentials: &str, arguments: &str| {
+        let server =
+            format!("--server=https://127.0.0.1:6443 --certificate-authority={tls}/server-ca.crt");
+        lab.kubectl("m2-k8s", &format!("--kubeconfig=/dev/null {server} {credentials} {arguments}"))
+            .unwrap()
+    };
+    let admin = format!("--client-certificate={tls}/admin.crt --client-key={tls}/leaf.key");
+    assert_eq!(ask(&admin, "get secret kept -o jsonpath={.data.from}"), STANDARD.encode("k3s"));
+    assert_eq!(ask(&admin, "get service kubernetes -o jsonpath={.spec.clusterIP}"), "10.43.0.1");
+    ask(&admin, "delete node agent --timeout=60s");
+    let robot = format!("--token={}", token(Path::new(&tls)));
+    assert!(ask(&robot, "auth whoami").contains("system:serviceaccount:default:robot"));
 }
