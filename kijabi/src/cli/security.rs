@@ -60,6 +60,9 @@ pub(crate) struct SecurityFlags {
     /// Read that file again when it changes.
     #[arg(long, requires = "encryption_provider_config")]
     encryption_provider_config_automatic_reload: bool,
+    /// Ports that Services of type NodePort may have, as FIRST-LAST.
+    #[arg(long, default_value = "30000-32767", value_parser = port_range)]
+    service_node_port_range: (u16, u16),
     /// Requests that read at the same time; with the next one, the seats that priority levels share.
     #[arg(long, default_value_t = 400)]
     max_requests_inflight: usize,
@@ -148,6 +151,13 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
+fn port_range(text: &str) -> Result<(u16, u16), String> {
+    text.split_once('-')
+        .and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()))
+        .filter(|(first, last)| (1..=*last).contains(first))
+        .ok_or_else(|| "it has to be a range of ports, such as 30000-32767".to_owned())
+}
+
 impl OidcFlags {
     fn settings(&self) -> Option<Oidc> {
         Some(Oidc {
@@ -215,6 +225,7 @@ impl SecurityFlags {
             },
             encryption_provider_config: self.encryption_provider_config.clone(),
             encryption_provider_config_reloads: self.encryption_provider_config_automatic_reload,
+            node_ports: self.service_node_port_range,
             read_only_in_flight_max: self.max_requests_inflight,
             mutating_in_flight_max: self.max_mutating_requests_inflight,
             ..config

@@ -64,13 +64,13 @@ impl AdmissionConfig {
                 "PodSecurity" => policies.security = section.pod_security(path)?,
                 "ResourceQuota" => policies.quotas = section.quotas(path)?,
                 "MutatingAdmissionWebhook" => {
-                    policies.mutating_webhooks = section.webhooks(path)?
+                    policies.mutating_webhooks = section.webhooks(path)?;
                 }
                 "ValidatingAdmissionWebhook" => {
                     policies.validating_webhooks = section.webhooks(path)?;
                 }
                 plugin => {
-                    tracing::warn!(plugin, "ignoring a section of the admission configuration")
+                    tracing::warn!(plugin, "ignoring a section of the admission configuration");
                 }
             }
         }
