@@ -67,6 +67,12 @@ impl Loopback {
         self.send(Method::PUT, path, Some(object)).await
     }
 
+    /// A forced server-side apply.
+    pub async fn apply(&self, path: &str, manager: &str, config: &Value) -> Result<Value, Refused> {
+        let target = format!("{path}?force=true&fieldManager={manager}");
+        self.send(Method::PATCH, &target, Some(config)).await
+    }
+
     /// DELETE; an object that is gone already is no error.
     pub async fn delete(&self, path: &str) -> Result<(), Refused> {
         match self.send(Method::DELETE, path, None).await {
@@ -82,7 +88,9 @@ impl Loopback {
         path: &str,
         object: Option<&Value>,
     ) -> Result<Value, Refused> {
-        let info = RequestInfo::parse(&method, path, None)
+        let (path, query) =
+            path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
+        let info = RequestInfo::parse(&method, path, query)
             .map_err(|error| Refused { code: 400, message: error.to_string() })?;
         let mut headers = HeaderMap::new();
         let json = HeaderValue::from_static("application/json");
@@ -90,7 +98,9 @@ impl Loopback {
         headers.insert(header::USER_AGENT, USER_AGENT);
         let mut bytes = Vec::new();
         if let Some(object) = object {
-            headers.insert(header::CONTENT_TYPE, json);
+            let apply = HeaderValue::from_static("application/apply-patch+yaml");
+            headers
+                .insert(header::CONTENT_TYPE, if method == Method::PATCH { apply } else { json });
             bytes = serde_json::to_vec(object).expect("a JSON value always has a JSON form");
         }
         let user = User { name: USER.into(), groups: vec![MASTERS.into()], ..User::default() };

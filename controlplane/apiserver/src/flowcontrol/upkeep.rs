@@ -24,6 +24,9 @@ use crate::storage::Revision;
 const PERIOD: Duration = Duration::from_secs(60);
 /// The wait after something failed, and between two looks in any case.
 const RETRY: Duration = Duration::from_millis(500);
+/// The field managers of the default objects and of the Dangling condition.
+const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
+const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 pub(super) async fn run(registry: &Arc<Registry>, client: &Loopback, shutdown: Shutdown) {
     let keep = async {
@@ -86,11 +89,11 @@ async fn ensure(client: &Loopback) -> Result<(), Refused> {
     let schemas = [(true, defaults::mandatory_schemas()), (false, defaults::suggested_schemas())];
     // Levels first: a schema without its level is not obeyed.
     for (plural, all) in [(LEVELS, levels), (SCHEMAS, schemas)] {
-        let collection = format!("/apis/{GROUP}/v1/{plural}");
+        let collection = format!("/apis/{GROUP}/v1/{plural}?fieldManager={PRODUCER}");
         for (is_mandatory, wanted) in all {
             for wanted in wanted {
                 let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
-                let path = format!("{collection}/{name}");
+                let path = format!("/apis/{GROUP}/v1/{plural}/{name}?fieldManager={PRODUCER}");
                 match client.get(&path).await? {
                     None => client.ensure(&collection, &wanted).await?,
                     Some(present) => {
@@ -150,15 +153,18 @@ async fn tell(
             continue;
         }
         let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{}/status", entry.name());
-        if let Err(refused) = client.update(&path, &schema).await {
-            // One that changed meanwhile comes again by itself.
+        let dangling = schema["status"]["conditions"].as_array().and_then(|all| all.last());
+        let config = json!({"apiVersion": schema["apiVersion"], "kind": "FlowSchema",
+            "metadata": {"name": entry.name()}, "status": {"conditions": [dangling]}});
+        if let Err(refused) = client.apply(&path, CONSUMER, &config).await {
+            // It may have been deleted meanwhile.
             tracing::debug!(%refused, schema = entry.name(), "the condition stays as it was");
         }
     }
     Ok(())
 }
 
-/// Writes the condition into the schema; `false` if it was there.
+/// Writes the condition into the schema, as its last one; `false` if it was there.
 fn judge(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let head =

@@ -34,10 +34,13 @@ impl Strategy for DaemonSet {
         }
         spec.default_to("revisionHistoryLimit", 10);
         defaults::template(spec.child("template"));
+        object.child("metadata").child("annotations").default_text(TEMPLATE_GENERATION, "0");
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        object.put("status", json!({}));
+        let status = json!({"currentNumberScheduled": 0, "desiredNumberScheduled": 0,
+            "numberMisscheduled": 0, "numberReady": 0});
+        object.put("status", status);
         object.child("metadata").put("generation", 1);
         let generation = template_generation(object).max(1);
         set_template_generation(object, generation);

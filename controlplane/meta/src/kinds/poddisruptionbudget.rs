@@ -20,7 +20,9 @@ pub struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_create(&self, object: &mut Value) {
-        object.put("status", json!({}));
+        let status = json!({"currentHealthy": 0, "desiredHealthy": 0,
+            "disruptionsAllowed": 0, "expectedPods": 0});
+        object.put("status", status);
         object.child("metadata").put("generation", 1);
     }
 

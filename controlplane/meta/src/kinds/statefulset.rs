@@ -57,7 +57,8 @@ impl Strategy for StatefulSet {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        object.put("status", json!({}));
+        let status = json!({"replicas": 0, "availableReplicas": 0});
+        object.put("status", status);
         object.child("metadata").put("generation", 1);
     }
 

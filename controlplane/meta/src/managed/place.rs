@@ -133,7 +133,8 @@ fn element_atom<'a>(
         Shape::List(item) => {
             Atom::List(field.map_or(List::Atomic, list_of_field), Place::Item(item))
         }
-        Shape::Raw | Shape::FieldsV1 => Atom::Map { atomic: false, place: Place::Anything },
+        Shape::Raw => Atom::Map { atomic: true, place: Place::Anything },
+        Shape::FieldsV1 => Atom::Map { atomic: false, place: Place::Anything },
         Shape::Any
         | Shape::Json
         | Shape::SchemaOrArray

@@ -130,7 +130,9 @@ fn capacity(spec: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(at.clone(), ""));
     }
     if !given.has("storage") || all.len() > 1 {
-        errors.push(FieldError::not_supported(at.clone(), given, &["storage"]));
+        let none = Value::Object(Map::new());
+        let shown = if given.is_null() { &none } else { given };
+        errors.push(FieldError::not_supported(at.clone(), shown, &["storage"]));
     }
     for (name, value) in all {
         if amount(value).is_none_or(|amount| amount.sign() <= 0) {
