@@ -122,7 +122,6 @@ impl Pool {
         let seconds = (clock::wall_ms() / 1_000) as i64;
         let created = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
         let parent = json!({
-            "group": "",
             "resource": "services",
             "namespace": owner.namespace,
             "name": owner.name,

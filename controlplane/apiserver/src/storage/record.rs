@@ -6,8 +6,8 @@
 //! revision the store gave the write, put back in when the object is read (RV-1).
 
 use bytes::Bytes;
-use kijabi_meta::codec;
 use kijabi_meta::custom::old_form;
+use kijabi_meta::{codec, kind};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -45,7 +45,7 @@ pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, Sto
         return Err(corrupt(format!("it is encrypted ({shown}), and no provider can read it")));
     }
     let mut object: Value = if value.starts_with(codec::protobuf::PREFIX) {
-        codec::decode_stored(value).map_err(|e| corrupt(e.to_string()))?
+        codec::decode_stored(value).map(defaulted).map_err(|e| corrupt(e.to_string()))?
     } else {
         serde_json::from_slice(value).map_err(|e| corrupt(e.to_string()))?
     };
@@ -57,6 +57,17 @@ pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, Sto
     };
     metadata.insert("resourceVersion".into(), Value::String(revision.to_string()));
     Ok(object)
+}
+
+/// kube-apiserver applies defaults when it reads. Without them an update would seem to change
+/// immutable fields that are newer than the object, or that protobuf does not hold.
+fn defaulted(mut object: Value) -> Value {
+    let api_version = object["apiVersion"].as_str().unwrap_or_default();
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    if let Some(kind) = kind::by_kind(group, version, object["kind"].as_str().unwrap_or_default()) {
+        kind.rules().default(&mut object);
+    }
+    object
 }
 
 /// The bytes to store for `object`.
@@ -123,6 +134,35 @@ mod tests {
         assert_eq!((&read["kind"], &read["spec"]), (&lease["kind"], &lease["spec"]));
         assert_eq!(read["metadata"]["labels"], lease["metadata"]["labels"]);
         assert_eq!(read["metadata"]["resourceVersion"], "7");
+    }
+
+    fn read_as(
+        group: &str,
+        version: &str,
+        kind: &str,
+        mut object: Value,
+    ) -> Result<Value, StoreError> {
+        object["apiVersion"] = format!("{group}/{version}").into();
+        object["kind"] = kind.into();
+        object["metadata"] = json!({"name": "x"});
+        let target = kijabi_meta::schema::type_of_kind(group, "v1", kind).unwrap();
+        decode(b"/k", &codec::protobuf::encode(&object, target), Revision(7))
+    }
+
+    #[test]
+    fn a_beta_version_is_read_whole_or_not_at_all() {
+        let class = json!({"driverName": "d"});
+        let read = read_as("storage.k8s.io", "v1beta1", "VolumeAttributesClass", class).unwrap();
+        assert_eq!(read["apiVersion"], "storage.k8s.io/v1");
+        assert_eq!(read["driverName"], "d");
+        assert!(read_as("networking.k8s.io", "v1beta1", "Ingress", json!({})).is_err());
+    }
+
+    #[test]
+    fn what_protobuf_drops_comes_back_as_a_default() {
+        let set = json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        let read = read_as("apps", "v1", "StatefulSet", set).unwrap();
+        assert_eq!(read["spec"]["volumeClaimTemplates"][0]["kind"], "PersistentVolumeClaim");
     }
 
     #[test]

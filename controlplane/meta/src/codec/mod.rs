@@ -108,11 +108,41 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
     Ok(decoded)
 }
 
+/// Whether a beta version has the same protobuf encoding as `v1`. kube-apiserver goes on storing a
+/// kind as beta for one release after it is stable, and never rewrites old objects.
+fn is_encoded_as_v1(named: &Named) -> bool {
+    matches!(
+        (named.group.as_str(), named.version.as_str(), named.kind.as_str()),
+        (
+            "admissionregistration.k8s.io"
+                | "apiregistration.k8s.io"
+                | "batch"
+                | "coordination.k8s.io"
+                | "rbac.authorization.k8s.io"
+                | "scheduling.k8s.io"
+                | "storage.k8s.io",
+            "v1beta1",
+            _
+        ) | ("networking.k8s.io", "v1beta1", "IPAddress" | "IngressClass" | "ServiceCIDR")
+            | ("flowcontrol.apiserver.k8s.io", "v1beta3", _)
+            | ("resource.k8s.io", "v1beta2", _)
+    )
+}
+
+// Differs from Kubernetes: other versions that are no longer served cannot be read.
 /// Reads an object as kube-apiserver stores it: protobuf, which says itself what it is.
 pub fn decode_stored(value: &[u8]) -> Result<Value, DecodeError> {
-    let (named, message) = protobuf::opened(value).map_err(DecodeError)?;
+    let (mut named, message) = protobuf::opened(value).map_err(DecodeError)?;
+    if is_encoded_as_v1(&named) {
+        named.version = "v1".into();
+    }
     let itself = named.clone();
     let expected = Expected { group: &itself.group, version: &itself.version, kind: &itself.kind };
+    let Expected { group, version, kind } = expected;
+    if schema::type_of_kind(group, version, kind).is_none() {
+        let why = format!("no kind {kind:?} is registered for version \"{group}/{version}\"");
+        return Err(DecodeError(why));
+    }
     Ok(decode_as(named, expected, |target| protobuf::message(message, target))?.object)
 }
 
