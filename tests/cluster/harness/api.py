@@ -268,7 +268,8 @@ class Resource:
 
     def wait_condition(self, name, type, status="True"):
         def holds(found):
-            return any((c["type"], c["status"]) == (type, status) for c in found["status"]["conditions"])
+            conditions = found["status"]["conditions"] or []
+            return any((c["type"], c["status"]) == (type, status) for c in conditions)
 
         return self.wait(name, holds)
 
