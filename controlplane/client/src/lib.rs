@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod node_selector;
 pub mod quantity;
 pub mod queue;
+pub mod resource_claims;
 pub mod time;
 pub mod volumes;
 

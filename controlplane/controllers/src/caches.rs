@@ -174,6 +174,7 @@ impl Watched for Pod {
         ("orphan", orphan_namespace),
         ("node", |pod| vec![crate::pods::node_of(pod).to_owned()]),
         ("claim", crate::persistentvolume::claims_of),
+        ("resourceclaim", crate::resourceclaim::references_of),
     ];
 }
 

@@ -43,6 +43,7 @@ mod podgc;
 mod pods;
 mod portion;
 mod replicaset;
+mod resourceclaim;
 mod resourcequota;
 mod rootca;
 mod service;
@@ -215,6 +216,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     bootstrapsigner::start(&context.account("bootstrap-signer"));
     csrapproving::start(&context.account("certificate-controller"));
     csrcleaner::start(&context.account("certificate-controller"));
+    resourceclaim::start(&context.account("resource-claim-controller"));
     if let Some(signing) = &options.cluster_signing {
         csrsigning::start(&context.account("certificate-controller"), signing);
     }

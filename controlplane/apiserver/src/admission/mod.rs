@@ -5,6 +5,7 @@
 //! before the strategy prepares the object, `validate` after the object is in its final form; both run
 //! on dry runs too, and `admit` may run twice (see [`Passes`]).
 
+mod admin_access;
 mod certificates;
 mod escalation;
 mod expressions;
@@ -299,6 +300,7 @@ impl Chain {
                 objects.clone(),
                 authorizer.clone(),
             )),
+            Box::new(admin_access::AdminAccess(objects.clone())),
             Box::new(policy::Validating(policy::Source {
                 plurals: ["validatingadmissionpolicies", "validatingadmissionpolicybindings"],
                 policies: policies.validating.clone(),

@@ -94,6 +94,10 @@ fn check(attributes: &Attributes<'_>, object: Option<&Value>) -> Result<(), ApiE
         ("", "nodes") => own_node(attributes, node, object),
         ("", "persistentvolumes") => volume(attributes, node, object),
         ("coordination.k8s.io", "leases") => lease(attributes, node, object),
+        ("resource.k8s.io", "resourceslices") if attributes.operation == Operation::Create => {
+            let why = "can only create ResourceSlice with the same NodeName as the requesting node";
+            (!is_on(object, node)).then(|| why.to_owned())
+        }
         ("storage.k8s.io", "csinodes") => (name_of(attributes, object) != Some(node)).then(|| {
             "can only access CSINode with the same name as the requesting node".to_owned()
         }),
@@ -124,6 +128,11 @@ fn pod(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Optio
                 return Some(own("update pod status for pods"));
             }
             let (old, new) = (attributes.old?, object?);
+            // The node authorizer trusts this field.
+            let field = "resourceClaimStatuses";
+            if !same(&old["status"][field], &new["status"][field]) {
+                return Some(format!("node {node:?} cannot update resource claim statuses"));
+            }
             (!same(&old["metadata"]["labels"], &new["metadata"]["labels"]))
                 .then(|| format!("node {node:?} cannot update labels through pod status"))
         }

@@ -11,6 +11,7 @@ use crate::request::RequestInfo;
 use crate::status::ApiError;
 
 const CLAIMS: &str = "persistentvolumeclaims";
+const RESOURCE_CLAIMS: &str = "resourceclaims";
 /// On a volume that is a folder of a node: the node.
 const NODE_LABEL: &str = "kijabi/node";
 
@@ -46,8 +47,10 @@ pub(super) async fn is_related(
         ("storage.k8s.io", "csinodes") => info.name == node || info.verb == "create",
         ("", "persistentvolumes") => volume(objects, node, info).await?,
         ("storage.k8s.io", "volumeattachments") => attachment(objects, node, info).await?,
-        // Which of them belong to the node is not known yet.
-        ("resource.k8s.io", _) => false,
+        ("resource.k8s.io", RESOURCE_CLAIMS) => {
+            info.verb == "get" && uses(objects, node, info, RESOURCE_CLAIMS).await?
+        }
+        ("resource.k8s.io", "resourceslices") => resource_slice(objects, node, info).await?,
         _ => return Ok(None),
     };
     Ok(Some(related))
@@ -92,6 +95,21 @@ async fn volume(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Result
         return Ok(false);
     };
     Ok(info.verb == "get" && is_used(objects, node, namespace, CLAIMS, name).await?)
+}
+
+/// Whether the request is limited to the node's own slices. NodeRestriction checks those it creates.
+async fn resource_slice(
+    objects: &dyn Objects,
+    node: &str,
+    info: &RequestInfo,
+) -> Result<bool, ApiError> {
+    let (group, plural) = ("resource.k8s.io", "resourceslices");
+    let at = ObjectAt { group, plural, namespace: "", name: &info.name };
+    Ok(match info.verb {
+        "create" => true,
+        "list" | "watch" | "deletecollection" => selects_node(info, node),
+        _ => objects.get_live(at).await?.is_some_and(|slice| slice["spec"]["nodeName"] == node),
+    })
 }
 
 /// Whether a volume is to be attached to the node.
@@ -162,6 +180,10 @@ fn refers_to(pod: &Value, what: &str, name: &str) -> bool {
     let array = |value: &Value| value.as_array().cloned().unwrap_or_default();
     if what == "serviceaccounts" {
         return spec["serviceAccountName"] == name;
+    }
+    if what == RESOURCE_CLAIMS {
+        let lists = [&spec["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
+        return lists.into_iter().flat_map(array).any(|one| one["resourceClaimName"] == name);
     }
     if what == CLAIMS {
         // A claim that is made for one pod has the names of the pod and of its volume.

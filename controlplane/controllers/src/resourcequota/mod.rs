@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use kijabi_base::clock::{self, Instant};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
@@ -173,6 +174,13 @@ impl Controller {
                 Err(error) if code_of(&error) == 404 => {}
                 Err(error) => return Err(error.into()),
             }
+        }
+        if is_limited(&Sort::ResourceClaim) {
+            let api: Api<ResourceClaim> = Api::namespaced(self.client.clone(), namespace);
+            let all = api.list(&ListParams::default()).await?.into_iter().map(|claim| {
+                Arc::new(Charge::of("resource.k8s.io", "resourceclaims", &value_of(&claim), now()))
+            });
+            charges.insert(Sort::ResourceClaim, all.collect());
         }
         Ok(charges)
     }

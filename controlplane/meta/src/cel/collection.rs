@@ -30,6 +30,8 @@ pub enum List<'a> {
 pub enum Map<'a> {
     /// Made by the expression.
     Made(Arc<BTreeMap<Key, (Value<'a>, Value<'a>)>>),
+    /// A device's attributes or capacities by domain. An unknown domain reads as an empty map.
+    Domains(Arc<BTreeMap<Key, (Value<'a>, Value<'a>)>>),
     /// Of the object.
     Held(&'a serde_json::Map<String, Json>, &'a Shape),
 }
@@ -212,7 +214,7 @@ fn mark(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, 
 impl<'a> Map<'a> {
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Made(entries) => entries.len(),
+            Self::Made(entries) | Self::Domains(entries) => entries.len(),
             Self::Held(fields, _) => fields.len(),
         }
     }
@@ -223,6 +225,10 @@ impl<'a> Map<'a> {
             Self::Made(entries) => {
                 entries.get(&Key::Text(name.into())).map(|(_, value)| Ok(value.clone()))
             }
+            Self::Domains(entries) => Some(Ok(match entries.get(&Key::Text(name.into())) {
+                Some((_, value)) => value.clone(),
+                None => Value::Map(Self::Made(Arc::default())),
+            })),
             Self::Held(fields, shape) => match &shape.form {
                 Form::Object(object) => {
                     let (property, _) = object.field(name)?;
@@ -257,9 +263,16 @@ impl<'a> Map<'a> {
         }
     }
 
+    pub(super) fn contains(&self, key: &Value<'_>) -> Result<bool, Fault> {
+        match self {
+            Self::Domains(all) => Ok(Key::of(key).is_some_and(|key| all.contains_key(&key))),
+            _ => Ok(self.find(key).transpose()?.is_some()),
+        }
+    }
+
     pub(super) fn keys(&self) -> Vec<Value<'a>> {
         match self {
-            Self::Made(entries) => entries.values().map(|(key, _)| key.clone()).collect(),
+            Self::Made(entries) | Self::Domains(entries) => entries.values().map(|(key, _)| key.clone()).collect(),
             Self::Held(fields, shape) => {
                 let key = |name: &'a String| match &shape.form {
                     Form::Object(object) => {
@@ -323,7 +336,7 @@ impl<'a> Map<'a> {
         meter: &mut Meter,
     ) -> Result<Self, Fault> {
         let mut entries = match self {
-            Self::Made(entries) => entries,
+            Self::Made(entries) | Self::Domains(entries) => entries,
             held @ Self::Held(..) => {
                 let mut made = BTreeMap::new();
                 for key in held.keys() {

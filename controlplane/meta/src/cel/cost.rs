@@ -167,7 +167,7 @@ fn traversal(value: &Value<'_>, meter: &mut Meter) -> Result<u64, Fault> {
                 sum += key.len() as u64 / 10 + json_traversal(one, meter)?;
             }
         }
-        Value::Map(Map::Made(entries)) => {
+        Value::Map(Map::Made(entries) | Map::Domains(entries)) => {
             for (key, one) in entries.values() {
                 sum += traversal(key, meter)? + traversal(one, meter)?;
             }

@@ -140,7 +140,7 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
             }
             all.into()
         }
-        Value::Map(Map::Made(entries)) => {
+        Value::Map(Map::Made(entries) | Map::Domains(entries)) => {
             let mut all = serde_json::Map::new();
             for (key, value) in entries.values() {
                 let Some(value) = json(value, meter)? else { return Ok(None) };

@@ -12,6 +12,9 @@ const RESULT_ONCE: &str = "__result__";
 /// Puts an entry, or all of a map, into a map.
 pub(super) const INSERT: &str = "cel.@mapInsert";
 
+/// The target of `cel.bind`. An environment enables that macro by declaring it as an empty list.
+pub(super) const BIND_NAMESPACE: &str = "cel";
+
 /// What is wrong with the arguments, and where.
 type Wrong = (usize, String);
 
@@ -41,6 +44,7 @@ pub(super) fn is_one(name: &str, has_target: bool, count: usize) -> bool {
                 | "transformList"
                 | "transformMap"
                 | "transformMapEntry"
+                | "bind"
         ),
         (true, 4) => matches!(name, "transformList" | "transformMap" | "transformMapEntry"),
         _ => false,
@@ -87,6 +91,7 @@ pub(super) fn expand(
             let always = make.literal(Value::Bool(true));
             Ok(make.fold(target, variables, start, always, step, make.ident(RESULT)))
         }
+        ("bind", _) => make.bind(target, &next(), next(), next()),
         ("sortBy", _) => {
             make.sorted(target, variable(&next(), "argument is not an identifier")?, next())
         }
@@ -245,6 +250,18 @@ impl Maker {
             end: body,
         };
         self.expr(Node::Fold(Box::new(fold)))
+    }
+
+    fn bind(&self, target: Expr, name: &Expr, value: Expr, body: Expr) -> Result<Expr, Wrong> {
+        if qualified(&target.node).as_deref() != Some(BIND_NAMESPACE) {
+            return Err((self.0, "undeclared reference to 'bind' (in container '')".into()));
+        }
+        let name = variable(name, "cel.bind() variable names must be simple identifiers")?;
+        let mut bound = self.binding(&name, value, body);
+        if let Node::Fold(fold) = &mut bound.node {
+            fold.range = target;
+        }
+        Ok(bound)
     }
 
     fn sorted(&self, target: Expr, variable: Name, key: Expr) -> Result<Expr, Wrong> {

@@ -58,6 +58,11 @@ pub struct Meter {
 }
 
 impl Meter {
+    /// The larger of the cost and the work so far, in units of cost.
+    pub(super) fn effort(&self) -> u64 {
+        self.cost.max(self.work as u64 / (WORK_MAX as u64 / CALL_MAX))
+    }
+
     /// An evaluation that may cost `cost_max`.
     pub fn new(cost_max: u64) -> Self {
         Self { cost: 0, cost_max, work: 0, pattern: None }

@@ -10,6 +10,7 @@ mod check;
 mod collection;
 mod cost;
 mod data;
+mod device;
 mod escape;
 mod estimate;
 mod eval;
@@ -32,6 +33,7 @@ mod value;
 
 pub use check::Environment;
 pub use collection::{Key, List, Map};
+pub use device::{DeviceInput, DeviceSelector};
 pub use escape::escape;
 pub(crate) use escape::is_identifier;
 pub use eval::Scope;

@@ -47,6 +47,7 @@ pub mod priorityclass;
 pub mod rbac;
 pub mod replicaset;
 pub mod replicationcontroller;
+mod resource;
 pub mod resourcequota;
 pub mod runtimeclass;
 pub mod secret;

@@ -15,6 +15,10 @@ use crate::kinds::pod::{amount, whole_pod};
 use crate::quantity::{Format, Quantity};
 
 const OF_STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
+const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+const RESOURCE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
+/// What a request for all devices is charged: the most that a claim can get.
+const ALL_DEVICES: i64 = 32;
 /// Resources that each container must say something about if they are limited.
 const TO_BE_SAID: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
@@ -29,6 +33,8 @@ pub enum Sort {
     Service,
     /// By storage.
     Claim,
+    /// By devices of each class.
+    ResourceClaim,
     /// By their number, under this name, and for some of the core group by the plain plural.
     Other(String, Option<String>),
 }
@@ -63,6 +69,7 @@ impl Sort {
             ("", "pods") => Self::Pod,
             ("", "services") => Self::Service,
             ("", "persistentvolumeclaims") => Self::Claim,
+            ("resource.k8s.io", "resourceclaims") => Self::ResourceClaim,
             ("", _) => {
                 let old = ["configmaps", "resourcequotas", "replicationcontrollers", "secrets"];
                 let alias = old.contains(&plural).then(|| plural.to_owned());
@@ -92,6 +99,7 @@ impl Sort {
                 name == "count/persistentvolumeclaims"
                     || matches!(plain, "persistentvolumeclaims" | "requests.storage")
             }
+            Self::ResourceClaim => name == RESOURCE_CLAIMS || name.ends_with(OF_DEVICE_CLASS),
             Self::Other(count, alias) => name == count || alias.as_deref() == Some(name),
         }
     }
@@ -108,6 +116,24 @@ fn one() -> Quantity {
     Quantity::from_units(1, Format::Decimal)
 }
 
+/// A request with alternatives is charged the largest of them in each class.
+fn of_resource_claim(claim: &Value) -> Amounts {
+    let mut usage = Amounts::from([(RESOURCE_CLAIMS.to_owned(), one())]);
+    for request in claim["spec"]["devices"].list("requests") {
+        let mut largest = Amounts::new();
+        for exact in request.list("firstAvailable").iter().chain(request.get("exactly")) {
+            let count = exact.int_opt("count").unwrap_or(ALL_DEVICES);
+            let count = Quantity::from_units(count, Format::Decimal);
+            let name = format!("{}{OF_DEVICE_CLASS}", exact.text("deviceClassName"));
+            if largest.get(&name) < Some(&count) {
+                largest.insert(name, count);
+            }
+        }
+        usage = super::sum(&usage, &largest);
+    }
+    usage
+}
+
 impl Charge {
     /// What an object of a resource counts for at `now`.
     pub fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> Self {
@@ -116,6 +142,7 @@ impl Charge {
             Sort::Pod => (of_pod(object, now), Some(PodFacts::of(object.get_or_null("spec")))),
             Sort::Service => (of_service(object.get_or_null("spec")), None),
             Sort::Claim => (of_claim(object), None),
+            Sort::ResourceClaim => (of_resource_claim(object), None),
             Sort::Other(count, alias) => {
                 let names = [Some(count), alias.as_ref()].into_iter().flatten();
                 (names.map(|name| (name.clone(), one())).collect(), None)

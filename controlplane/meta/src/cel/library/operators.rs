@@ -263,7 +263,7 @@ fn negate<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 fn contains<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
         [value, Value::List(list)] => list.contains(value, context.meter).map(Value::Bool),
-        [key, Value::Map(map)] => map.find(key).transpose().map(|one| Value::Bool(one.is_some())),
+        [key, Value::Map(map)] => map.contains(key).map(Value::Bool),
         _ => Err(Fault::no_overload()),
     }
 }

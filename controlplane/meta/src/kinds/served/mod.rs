@@ -9,6 +9,7 @@ mod cluster;
 mod core;
 mod extensions;
 mod network;
+mod resource;
 mod storage;
 mod workloads;
 
@@ -123,6 +124,10 @@ pub static KINDS: &[Kind] = &[
     cluster::LEASE,
     cluster::RUNTIME_CLASS,
     cluster::ENDPOINT_SLICE,
+    resource::DEVICE_CLASS,
+    resource::RESOURCE_CLAIM,
+    resource::RESOURCE_CLAIM_TEMPLATE,
+    resource::RESOURCE_SLICE,
     cluster::FLOW_SCHEMA,
     cluster::PRIORITY_LEVEL_CONFIGURATION,
     autoscaling::NODE_METRICS,

@@ -1,0 +1,106 @@
+//! Validation of a ResourceClaim's status: its allocation, consumers and device reports.
+
+use serde_json::Value;
+
+use super::claim::request_reference;
+use super::{ITEMS_MAX, configuration, each, each_unique, label_field, payload, pool_name};
+use crate::field::FieldError;
+use crate::kinds::check;
+use crate::kinds::look::Look;
+use crate::kinds::pod::placement_check::node_selector;
+use crate::kinds::pod::volume_check::driver_name;
+
+const CONSUMERS_MAX: usize = 256;
+const CONDITIONS_MAX: usize = 8;
+const ADDRESSES_MAX: usize = 16;
+
+/// Validates an update through `/status`.
+pub(super) fn validate(claim: &Value, old: &Value) -> Vec<FieldError> {
+    let (status, before) = (&claim["status"], &old["status"]);
+    let mut errors = each_unique(status, "status", ("reservedFor", "uid"), CONSUMERS_MAX, consumer);
+    let results = status["allocation"]["devices"].list("results");
+    errors.extend(each(status, "status", "devices", ITEMS_MAX, |device, path| {
+        device_status(device, results, path)
+    }));
+    let consumers = status.list("reservedFor");
+    if !consumers.is_empty() && !status.has("allocation") {
+        let detail = "may not be specified when `allocated` is not set";
+        errors.push(FieldError::forbidden("status.reservedFor", detail));
+    } else if claim["metadata"].has("deletionTimestamp")
+        && consumers.iter().any(|one| !before.list("reservedFor").contains(one))
+    {
+        let detail = "new entries may not be added while `deallocationRequested` or \
+                      `deletionTimestamp` are set";
+        errors.push(FieldError::forbidden("status.reservedFor", detail));
+    }
+    errors.extend(match (&status["allocation"], &before["allocation"]) {
+        (Value::Null, _) => Vec::new(),
+        (new, Value::Null) => allocation(new, &claim["spec"]["devices"]),
+        (new, old) => check::immutable("status.allocation", new, old),
+    });
+    errors
+}
+
+fn consumer(consumer: &Value, path: &str) -> Vec<FieldError> {
+    let missing = ["resource", "name", "uid"].into_iter().filter(|it| consumer.text(it).is_empty());
+    missing.map(|field| FieldError::required(format!("{path}.{field}"), "")).collect()
+}
+
+fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
+    let (devices, path) = (&allocation["devices"], "status.allocation.devices");
+    let mut errors = each(devices, path, "results", ITEMS_MAX, |result, path| {
+        [
+            request_reference(requested, &result["request"], &format!("{path}.request")),
+            driver_name(result.text("driver"), &format!("{path}.driver")),
+            pool_name(result.text("pool"), &format!("{path}.pool")),
+            label_field(result, path, "device"),
+        ]
+        .concat()
+    });
+    errors.extend(each(devices, path, "config", 2 * ITEMS_MAX, |config, path| {
+        let sources = ["FromClaim", "FromClass"];
+        let reference = |name: &Value, path: &str| request_reference(requested, name, path);
+        [
+            check::one_of(&format!("{path}.source"), config.text("source"), &sources),
+            each(config, path, "requests", ITEMS_MAX, reference),
+            configuration(config, path),
+        ]
+        .concat()
+    }));
+    if allocation.has("nodeSelector") {
+        errors.extend(node_selector(&allocation["nodeSelector"], "status.allocation.nodeSelector"));
+    }
+    errors
+}
+
+fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldError> {
+    let id = |of: &Value| ["driver", "pool", "device"].map(|field| of.text(field)).join("/");
+    let mut errors = Vec::new();
+    if !results.iter().any(|result| id(result) == id(device)) {
+        errors.push(check::invalid(path, &id(device), "must be an allocated device in the claim"));
+    }
+    errors.extend(each_unique(device, path, ("conditions", "type"), CONDITIONS_MAX, |it, path| {
+        check::one_of(&format!("{path}.status"), it.text("status"), &["False", "True", "Unknown"])
+    }));
+    if device.has("data") {
+        errors.extend(payload(&device["data"], &format!("{path}.data")));
+    }
+    let (network, path) = (&device["networkData"], format!("{path}.networkData"));
+    for (field, bytes_max) in [("interfaceName", 256), ("hardwareAddress", 128)] {
+        if network.text(field).len() > bytes_max {
+            errors.push(check::too_long(&format!("{path}.{field}"), bytes_max));
+        }
+    }
+    errors.extend(each(network, &path, "ips", ADDRESSES_MAX, interface_address));
+    errors
+}
+
+fn interface_address(address: &Value, path: &str) -> Vec<FieldError> {
+    let parts = address.as_str().and_then(|text| text.split_once('/'));
+    let is_valid = parts.is_some_and(|(ip, bits)| match bits.parse::<u8>() {
+        Ok(bits) => check::is_ipv4(ip) && bits <= 32 || check::is_ipv6(ip) && bits <= 128,
+        Err(_) => false,
+    });
+    let detail = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
+    if is_valid { Vec::new() } else { vec![FieldError::invalid(path, address, detail)] }
+}

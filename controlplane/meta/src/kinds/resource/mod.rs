@@ -1,0 +1,157 @@
+//! The kinds of dynamic resource allocation, `resource.k8s.io/v1` (KEP-4381).
+//!
+//! Owns: DeviceClass and the checks that all four kinds share.
+//!
+//! Differs from Kubernetes: the fields for consumable capacity, binding conditions and extended
+//! resources are dropped, as with their feature gates off.
+
+pub(crate) mod claim;
+mod claim_status;
+pub(crate) mod slice;
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::look::{Change, Look, Repeats, bump_generation_if, same};
+use super::pod::volume_check::driver_name;
+use super::{check, show};
+use crate::cel::DeviceSelector;
+use crate::field::FieldError;
+use crate::kind::Strategy;
+use crate::name;
+
+/// The limit of most lists: requests, selectors, constraints, configurations, results.
+const ITEMS_MAX: usize = 32;
+/// The limit of an expression, and of opaque parameters or data.
+const PAYLOAD_BYTES_MAX: usize = 10 * 1024;
+const ID_BYTES_MAX: usize = 32;
+const POOL_NAME_BYTES_MAX: usize = 253;
+const TAINTS_MAX: usize = 16;
+const TAINT_EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
+
+/// The rules of DeviceClasses.
+#[derive(Debug)]
+pub(crate) struct DeviceClass;
+
+impl Strategy for DeviceClass {
+    fn prepare_create(&self, object: &mut Value) {
+        object.child("spec").drop_field("extendedResourceName");
+        object.child("metadata").put("generation", 1);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        object.child("spec").copy_field("extendedResourceName", &old["spec"]);
+        bump_generation_if(!same(&object["spec"], &old["spec"]), object, old);
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let spec = &object["spec"];
+        let mut errors = each(spec, "spec", "selectors", ITEMS_MAX, selector);
+        errors.extend(each(spec, "spec", "config", ITEMS_MAX, configuration));
+        errors
+    }
+
+    fn validate_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
+        self.validate_create(object)
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![show::name(object), show::age(object, now)]
+    }
+}
+
+/// Validates each item of a list. A list over its limit is rejected without looking at the items.
+fn each(
+    owner: &Value,
+    path: &str,
+    field: &str,
+    items_max: usize,
+    validate: impl Fn(&Value, &str) -> Vec<FieldError>,
+) -> Vec<FieldError> {
+    let items = owner.list(field);
+    if items.len() > items_max {
+        return vec![check::too_many(&format!("{path}.{field}"), items.len(), items_max)];
+    }
+    let items = items.iter().enumerate();
+    items.flat_map(|(at, item)| validate(item, &format!("{path}.{field}[{at}]"))).collect()
+}
+
+/// Like [`each`], for a list whose items must differ in `key`.
+fn each_unique(
+    owner: &Value,
+    path: &str,
+    (field, key): (&str, &str),
+    items_max: usize,
+    validate: impl Fn(&Value, &str) -> Vec<FieldError>,
+) -> Vec<FieldError> {
+    let mut errors = each(owner, path, field, items_max, validate);
+    let repeats = Repeats::by(owner.list(field), key);
+    for (at, item) in owner.list(field).iter().enumerate().take(items_max) {
+        if repeats.at(at) {
+            errors.push(FieldError::duplicate(format!("{path}.{field}[{at}]"), &item[key]));
+        }
+    }
+    errors
+}
+
+fn label_field(owner: &Value, path: &str, field: &str) -> Vec<FieldError> {
+    check::dns_label(&format!("{path}.{field}"), owner.text(field))
+}
+
+fn selector(selector: &Value, path: &str) -> Vec<FieldError> {
+    if !selector.has("cel") {
+        return vec![FieldError::required(format!("{path}.cel"), "")];
+    }
+    let (path, source) = (format!("{path}.cel.expression"), selector["cel"].text("expression"));
+    if source.len() > PAYLOAD_BYTES_MAX {
+        return vec![check::too_long(&path, PAYLOAD_BYTES_MAX)];
+    }
+    check::texts(&path, source, DeviceSelector::compile(source).err().into_iter().collect())
+}
+
+fn configuration(configuration: &Value, path: &str) -> Vec<FieldError> {
+    let (opaque, path) = (&configuration["opaque"], format!("{path}.opaque"));
+    if opaque.is_null() {
+        return vec![FieldError::required(path, "")];
+    }
+    let mut errors = driver_name(opaque.text("driver"), &format!("{path}.driver"));
+    errors.extend(payload(&opaque["parameters"], &format!("{path}.parameters")));
+    errors
+}
+
+fn payload(value: &Value, path: &str) -> Option<FieldError> {
+    match value {
+        Value::Null => Some(FieldError::required(path, "")),
+        Value::Object(_) => (value.to_string().len() > PAYLOAD_BYTES_MAX)
+            .then(|| check::too_long(path, PAYLOAD_BYTES_MAX)),
+        _ => Some(check::invalid(path, "<value omitted>", "must be a valid JSON object")),
+    }
+}
+
+/// The name of an attribute or capacity: a C identifier with an optional `domain/`.
+fn qualified_name(name: &str, path: &str) -> Vec<FieldError> {
+    let (mut errors, id) = match name.split_once('/') {
+        Some((domain, id)) => (driver_name(domain, path), id),
+        None => (Vec::new(), name),
+    };
+    if id.len() > ID_BYTES_MAX {
+        errors.push(check::too_long(path, ID_BYTES_MAX));
+    }
+    errors.extend(check::texts(path, id, name::c_identifier(id)));
+    errors
+}
+
+fn pool_name(name: &str, path: &str) -> Vec<FieldError> {
+    match name.len() {
+        0 => vec![FieldError::required(path, "")],
+        1..=POOL_NAME_BYTES_MAX => {
+            name.split('/').flat_map(|part| check::dns_subdomain(path, part)).collect()
+        }
+        _ => vec![check::too_long(path, POOL_NAME_BYTES_MAX)],
+    }
+}
+
+fn taint_value(owner: &Value, path: &str) -> Vec<FieldError> {
+    let value = owner.text("value");
+    check::texts(&format!("{path}.value"), value, name::label_value(value))
+}

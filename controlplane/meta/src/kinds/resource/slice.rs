@@ -1,0 +1,218 @@
+//! ResourceSlices: the devices that a driver publishes, and the nodes that can use them.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::{
+    ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, each, each_unique, label_field, pool_name,
+    qualified_name, taint_value,
+};
+use crate::cel::Version;
+use crate::field::FieldError;
+use crate::kind::Strategy;
+use crate::kinds::look::{Change, Look, bump_generation_if, same};
+use crate::kinds::pod::placement_check::node_selector;
+use crate::kinds::pod::volume_check::driver_name;
+use crate::kinds::{check, show};
+
+const DEVICES_MAX: usize = 128;
+const COUNTER_SETS_MAX: usize = 8;
+const CONSUMED_SETS_MAX: usize = 2;
+const ATTRIBUTE_BYTES_MAX: usize = 64;
+const PER_DEVICE: &str = "perDeviceNodeSelection";
+const NODE_FIELDS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
+
+/// The rules of ResourceSlices.
+#[derive(Debug)]
+pub(crate) struct ResourceSlice;
+
+impl Strategy for ResourceSlice {
+    fn prepare_create(&self, object: &mut Value) {
+        drop_disabled_fields(object);
+        object.child("metadata").put("generation", 1);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        drop_disabled_fields(object);
+        bump_generation_if(!same(&object["spec"], &old["spec"]), object, old);
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let spec = &object["spec"];
+        let mut errors = driver_name(spec.text("driver"), "spec.driver");
+        errors.extend(pool_name(spec["pool"].text("name"), "spec.pool.name"));
+        for (field, least, detail) in [
+            ("resourceSliceCount", 1, "must be greater than zero"),
+            ("generation", 0, "must be greater than or equal to zero"),
+        ] {
+            let value = spec["pool"].int(field);
+            if value < least {
+                errors.push(FieldError::invalid(format!("spec.pool.{field}"), &value.into(), detail));
+            }
+        }
+        let required = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
+                        `perDeviceNodeSelection` is required";
+        errors.extend(node_selection(spec, "spec", required));
+        errors.extend(each_unique(spec, "spec", ("devices", "name"), DEVICES_MAX, |one, path| {
+            device(one, path, spec.flag(PER_DEVICE))
+        }));
+        errors.extend(counter_sets(spec, "spec", ("sharedCounters", "name"), COUNTER_SETS_MAX));
+        errors
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        let (new, old) = (&object["spec"], &old["spec"]);
+        [
+            self.validate_create(object),
+            check::immutable("spec.pool.name", &new["pool"]["name"], &old["pool"]["name"]),
+            check::immutable("spec.driver", &new["driver"], &old["driver"]),
+            check::immutable("spec.nodeName", &new["nodeName"], &old["nodeName"]),
+        ]
+        .concat()
+    }
+
+    fn selectable_field(&self, object: &Value, field: &str) -> Option<String> {
+        let name = field.strip_prefix("spec.").filter(|_| self.is_selectable(field))?;
+        Some(object["spec"].text(name).to_owned())
+    }
+
+    fn is_selectable(&self, field: &str) -> bool {
+        matches!(field, "spec.nodeName" | "spec.driver")
+    }
+
+    fn own_selectable_fields(&self) -> &[&'static str] {
+        &["spec.driver"]
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let spec = &object["spec"];
+        vec![
+            show::name(object),
+            spec.text("nodeName").into(),
+            spec.text("driver").into(),
+            spec["pool"].text("name").into(),
+            show::age(object, now),
+        ]
+    }
+}
+
+fn drop_disabled_fields(slice: &mut Value) {
+    for device in slice.child("spec").items_mut("devices") {
+        for field in [
+            "allowMultipleAllocations",
+            "bindingConditions",
+            "bindingFailureConditions",
+            "bindsToNode",
+            "nodeAllocatableResourceMappings",
+        ] {
+            device.drop_field(field);
+        }
+        if let Some(capacities) = device.get_mut("capacity").and_then(Value::as_object_mut) {
+            capacities.values_mut().for_each(|capacity| capacity.drop_field("requestPolicy"));
+        }
+    }
+}
+
+fn node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> {
+    let (mut errors, mut set) = (Vec::new(), Vec::new());
+    for field in NODE_FIELDS.into_iter().chain([PER_DEVICE]) {
+        let (value, path) = (&owner[field], format!("{path}.{field}"));
+        match value {
+            Value::Null => continue,
+            Value::Bool(false) => {
+                errors.push(FieldError::invalid(path, value, "must be either unset or set to true"));
+                continue;
+            }
+            Value::String(name) => errors.extend(check::dns_subdomain(&path, name)),
+            Value::Object(_) => {
+                errors.extend(node_selector(value, &path));
+                if value.list("nodeSelectorTerms").len() != 1 {
+                    errors.push(FieldError::invalid(
+                        format!("{path}.nodeSelectorTerms"),
+                        &value["nodeSelectorTerms"],
+                        "must have exactly one node selector term",
+                    ));
+                }
+            }
+            _ => {}
+        }
+        set.push(format!("`{field}`"));
+    }
+    match set.len() {
+        0 => errors.push(FieldError::required(path, required)),
+        1 => {}
+        _ => {
+            let detail = format!("{required}, but multiple fields are set");
+            errors.push(check::invalid(path, &format!("{{{}}}", set.join(", ")), &detail));
+        }
+    }
+    errors
+}
+
+fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
+    let mut errors = label_field(device, path, "name");
+    let count = device.size("attributes") + device.size("capacity");
+    if count > ITEMS_MAX {
+        let detail =
+            format!("the total number of attributes and capacities must not exceed {ITEMS_MAX}");
+        errors.push(FieldError::invalid(path, &count.into(), &detail));
+        return errors;
+    }
+    for (name, value) in device.entries("attributes") {
+        let path = format!("{path}.attributes[{name}]");
+        errors.extend(qualified_name(name, &path));
+        errors.extend(attribute(value, &path));
+    }
+    for (name, _) in device.entries("capacity") {
+        errors.extend(qualified_name(name, &format!("{path}.capacity[{name}]")));
+    }
+    errors.extend(each(device, path, "taints", TAINTS_MAX, |taint, path| {
+        [
+            check::qualified_name(&format!("{path}.key"), taint.text("key")),
+            taint_value(taint, path),
+            check::one_of(&format!("{path}.effect"), taint.text("effect"), TAINT_EFFECTS),
+        ]
+        .concat()
+    }));
+    errors.extend(counter_sets(device, path, ("consumesCounters", "counterSet"), CONSUMED_SETS_MAX));
+    if selects_nodes {
+        let required = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
+                        `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+        errors.extend(node_selection(device, path, required));
+    } else if NODE_FIELDS.iter().any(|field| device.has(field)) {
+        let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if \
+                      `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+        errors.push(FieldError::invalid(path, &Value::Null, detail));
+    }
+    errors
+}
+
+fn attribute(attribute: &Value, path: &str) -> Option<FieldError> {
+    const ONE: &str = "exactly one value must be specified";
+    let mut set = ["bool", "int", "string", "version"].into_iter().filter(|it| attribute.has(it));
+    let Some(field) = set.next() else { return Some(FieldError::required(path, ONE)) };
+    if set.next().is_some() {
+        return Some(FieldError::invalid(path, attribute, ONE));
+    }
+    let (text, path) = (attribute.text(field), format!("{path}.{field}"));
+    if field == "version" && Version::parse(text).is_err() {
+        let detail = "must be a string compatible with semver.org spec 2.0.0";
+        return Some(check::invalid(path, text, detail));
+    }
+    (text.len() > ATTRIBUTE_BYTES_MAX).then(|| check::too_long(&path, ATTRIBUTE_BYTES_MAX))
+}
+
+fn counter_sets(owner: &Value, path: &str, list: (&str, &str), max: usize) -> Vec<FieldError> {
+    each_unique(owner, path, list, max, |set, path| {
+        let mut errors = label_field(set, path, list.1);
+        let (counters, path) = (set.entries("counters"), format!("{path}.counters"));
+        match counters.len() {
+            0 => errors.push(FieldError::required(path, "")),
+            1..=ITEMS_MAX => errors.extend(
+                counters.iter().flat_map(|(it, _)| check::dns_label(&format!("{path}[{it}]"), it)),
+            ),
+            count => errors.push(check::too_many(&path, count, ITEMS_MAX)),
+        }
+        errors
+    })
+}
