@@ -110,7 +110,7 @@ fn crates_use_only_what_they_may() {
         ("controlplane/controllers", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"]),
         (
             "controlplane/scheduler",
-            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"],
         ),
         (
             "controlplane/ingress",

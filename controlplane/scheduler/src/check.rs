@@ -67,6 +67,11 @@ impl<'a> Check<'a> {
         self.ask(cluster, slot, node)
     }
 
+    /// A problem of the pod itself that keeps it off every node.
+    pub fn error(&self) -> Option<&str> {
+        self.barred.as_deref().or_else(|| self.filters.iter().find_map(|filter| filter.error()))
+    }
+
     /// Tells the filters that a pod is thought to be on the node at `slot`, or no longer there.
     pub fn moved(&mut self, cluster: &Cluster, slot: Slot, other: &PodInfo, there: bool) {
         let view = View { pod: self.pod, cluster, imagined: None };

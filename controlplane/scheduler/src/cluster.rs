@@ -15,6 +15,7 @@ use crate::groups::{Owners, Services};
 use crate::limits;
 use crate::node::Node;
 use crate::plugins::image_locality::Images;
+use crate::plugins::dynamic_resources::Devices;
 use crate::pod::PodInfo;
 use crate::selector::Labels;
 use crate::storage::Storage;
@@ -71,6 +72,8 @@ pub struct Cluster {
     pub budgets: Budgets,
     /// Claims, volumes and their classes.
     pub storage: Storage,
+    /// ResourceClaims, devices and their classes.
+    pub devices: Devices,
     /// Where the next search for nodes begins, so that all nodes get their turn.
     pub next_start: usize,
 }

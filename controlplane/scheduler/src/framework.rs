@@ -42,6 +42,8 @@ pub enum Plugin {
     PodTopologySpread,
     /// Nearness to other pods.
     InterPodAffinity,
+    /// Devices for ResourceClaims.
+    DynamicResources,
 }
 
 /// A set of plugins.
@@ -130,6 +132,10 @@ pub enum Reason {
     PodAntiAffinity,
     /// Pods near want this one kept away.
     ExistingAntiAffinity,
+    /// It cannot use the devices that a ResourceClaim already has.
+    ClaimElsewhere,
+    /// It has no free devices for a ResourceClaim.
+    NoDevices,
 }
 
 /// A refusal.
@@ -184,6 +190,11 @@ pub trait Filter {
     /// Another pod is thought to be on the node at `slot`, or no longer there. Only filters that count
     /// pods of other nodes need to know.
     fn moved(&mut self, _view: View<'_>, _slot: Slot, _other: &PodInfo, _there: bool) {}
+
+    /// A problem of the pod itself, which is reported instead of the nodes' reasons.
+    fn error(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// A score prepared for one pod and the nodes that passed the filters.
@@ -236,6 +247,8 @@ Self::Extender => "node(s) were not accepted by an extender", Self::NotNamed => 
             Self::SpreadLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"
             }
+            Self::ClaimElsewhere => "resourceclaim not available on the node",
+            Self::NoDevices => "cannot allocate all claims",
             Self::PodAffinity => "node(s) didn't match pod affinity rules",
             Self::PodAntiAffinity => "node(s) didn't match pod anti-affinity rules",
             Self::ExistingAntiAffinity => {

@@ -35,3 +35,9 @@ pub const EXTENDER_REASON_MAX: usize = 512;
 pub const NOTE_MAX: usize = 1_024;
 /// How often the condition of an unscheduled pod is written before giving up.
 pub const STATUS_WRITE_ATTEMPTS: usize = 3;
+/// Device requests, and devices, that are allocated for one pod. It bounds the search's depth.
+pub const POD_DEVICES_MAX: usize = 256;
+/// Comparisons of devices in the search on one node, after which that node is refused.
+pub const ALLOCATION_NODE_STEPS_MAX: u64 = 500_000;
+/// Such comparisons plus the cost of CEL selectors, over all nodes of one scheduling attempt.
+pub const ALLOCATION_COST_MAX: u64 = 20_000_000;

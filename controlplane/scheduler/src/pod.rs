@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::Key;
+use kijabi_client::resource_claims::{ClaimName, claims_of};
 use kijabi_client::volumes::claim_name;
 use kube::core::{Expression, Selector};
 
@@ -125,6 +126,8 @@ pub struct PodInfo {
     pub gated: bool,
     /// The claims it uses.
     pub claims: Vec<ClaimUse>,
+    /// The ResourceClaims it uses.
+    pub resource_claims: Vec<ClaimName>,
     /// Affinity to other pods.
     pub pod_affinity: crate::plugins::inter_pod_affinity::Terms,
 }
@@ -184,8 +187,8 @@ impl PodInfo {
                 .and_then(|status| status.nominated_node_name.clone())
                 .filter(|name| !name.is_empty()),
             claims: claims(pod, spec),
-            gated: profile.honors_gates
-                && spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
+            resource_claims: claims_of(pod).map(|(_, name)| name).collect(),
+            gated: is_gated(pod, spec, profile.honors_gates),
             pod_affinity: crate::plugins::inter_pod_affinity::Terms::compile(
                 affinity,
                 meta.namespace.as_deref().unwrap_or_default(),
@@ -219,6 +222,11 @@ fn preferences(affinity: &NodeAffinity) -> impl Iterator<Item = Preference> {
         weight: i64::from(one.weight),
         term: Term::compile(&one.preference),
     })
+}
+
+fn is_gated(pod: &Pod, spec: &PodSpec, honors_gates: bool) -> bool {
+    honors_gates && spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty())
+        || claims_of(pod).any(|(_, name)| name == ClaimName::Pending)
 }
 
 fn claims(pod: &Pod, spec: &PodSpec) -> Vec<ClaimUse> {

@@ -28,14 +28,17 @@ pub enum Event {
     NamespaceChanged,
     /// A claim, volume or storage class came or changed.
     StorageChanged,
+    /// A ResourceClaim, ResourceSlice or DeviceClass changed.
+    DevicesChanged,
 }
 
-const EVENTS: [Event; 5] = [
+const EVENTS: [Event; 6] = [
     Event::NodeChanged,
     Event::PodRemoved,
     Event::PodPlaced,
     Event::NamespaceChanged,
     Event::StorageChanged,
+    Event::DevicesChanged,
 ];
 
 impl Event {
@@ -59,6 +62,7 @@ impl Event {
                 ]),
                 Self::PodPlaced => any(&[PodTopologySpread, InterPodAffinity]),
                 Self::NamespaceChanged => any(&[InterPodAffinity]),
+                Self::DevicesChanged => any(&[Plugin::DynamicResources]),
                 Self::StorageChanged => {
                     any(&[VolumeBinding, VolumeRestrictions, NodeVolumeLimits, VolumeZone])
                 }

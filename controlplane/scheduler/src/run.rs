@@ -21,6 +21,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::cluster::Cluster;
 use crate::extender::{self, Extender};
+use crate::plugins::dynamic_resources::bind::{deallocate_unused, pre_bind};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::preemption::Preemption;
 use crate::queue::{Event, Queue};
@@ -123,6 +124,7 @@ async fn place_pods(term: &Arc<Term>) {
             }
             Err(refused) => {
                 drop(permit);
+                deallocate_unused(&term.client, &term.shared, &pod).await;
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_until("refuse", cut, async move {
@@ -287,8 +289,9 @@ impl Term {
 
     async fn bind(&self, pod: &Arc<PodInfo>, node: &str, permit: OwnedSemaphorePermit) {
         let reserved = self.shared.state.lock().cluster.storage.reserved(&pod.uid).cloned();
-        let (mut permit, mut outcome) = (Some(permit), Ok(()));
-        if let Some(reserved) = &reserved {
+        let mut permit = Some(permit);
+        let mut outcome = pre_bind(&self.client, &self.shared, pod).await;
+        if let (Ok(()), Some(reserved)) = (&outcome, &reserved) {
             // Others are bound meanwhile: making a volume may take minutes.
             permit = None;
             let bound = volumes::bind(&self.client, &self.shared, pod, reserved).await;

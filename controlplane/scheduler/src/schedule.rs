@@ -10,7 +10,7 @@ use crate::check::Check;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Plugin, PluginSet, Reason, Refusal, View, texts_of};
 use crate::limits;
-use crate::plugins::volume_binding;
+use crate::plugins::{dynamic_resources, volume_binding};
 use crate::pod::PodInfo;
 use crate::preemption::{self, NoRoom, Preemption, make_room};
 
@@ -88,6 +88,7 @@ pub fn decide(
                 .filter(|_| pod.profile.filters_with("VolumeBinding"));
             cluster.assume(pod.clone(), node);
             cluster.storage.reserve(&pod.uid, volumes);
+            dynamic_resources::reserve(pod, cluster, node);
         }
         Err(Unschedulable { next: Next::Wait, .. }) => {}
         Err(Unschedulable { next: Next::WaitAnywhere, .. }) => drop(cluster.release(&pod.uid)),
@@ -258,7 +259,7 @@ fn refuse(
         }
     }
     let reasons = histogram(counts.iter().map(|(text, count)| (text.as_str(), *count)));
-    let reasons = check.barred.clone().unwrap_or(reasons);
+    let reasons = check.error().unwrap_or(&reasons);
     let mut message = format!("0/{all} nodes are available: {reasons}.");
     if !check.pod.profile.preempts {
         return Unschedulable { message, plugins, next: Next::Wait };

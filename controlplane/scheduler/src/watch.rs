@@ -15,6 +15,7 @@ use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 use kijabi_base::clock;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
+use kijabi_client::resource_claims::claims_of;
 use kijabi_client::{Cache, Change, Key};
 use kube::core::Selector;
 use kube::runtime::watcher;
@@ -23,6 +24,7 @@ use kube::{Api, Client, Resource};
 use crate::cluster::Cluster;
 use crate::config::{DEFAULT_NAME, Profile};
 use crate::hints;
+use crate::plugins::dynamic_resources;
 use crate::pod::PodInfo;
 use crate::queue::Event;
 use crate::run::{Shared, State};
@@ -107,6 +109,7 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
                 volumes.wait_synced(),
                 classes.wait_synced(),
                 csi_nodes.wait_synced(),
+                dynamic_resources::bind::watch(client, shared, term),
                 pods.wait_synced(),
             )
         } => {}
@@ -148,7 +151,7 @@ fn profile_of(shared: &Shared, pod: &Pod) -> Option<Arc<Profile>> {
 fn matters(change: &Change<Pod>) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
-            old.spec != new.spec || old.metadata.labels != new.metadata.labels
+            old.spec != new.spec || old.metadata.labels != new.metadata.labels || claims_of(old).ne(claims_of(new))
         }
         _ => true,
     }

@@ -4,6 +4,7 @@
 //! that refuses a node gives the reason users see, so the order is part of the behaviour.
 
 pub mod image_locality;
+pub mod dynamic_resources;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
 pub mod node_name;
@@ -22,8 +23,7 @@ use crate::framework::{PrepareFilter, PrepareScore};
 
 /// The filters of kube-scheduler's default profile, in its order.
 ///
-/// Differs from Kubernetes: the plugin for dynamic resources is not there yet,
-/// and the room that CSI drivers report is not looked at.
+/// Differs from Kubernetes: the room that CSI drivers report is not looked at.
 pub const FILTERS: &[(&str, PrepareFilter)] = &[
     ("NodeUnschedulable", node_unschedulable::prepare),
     ("NodeName", node_name::prepare),
@@ -37,6 +37,7 @@ pub const FILTERS: &[(&str, PrepareFilter)] = &[
     ("VolumeZone", volume_zone::prepare),
     ("PodTopologySpread", pod_topology_spread::filter::prepare),
     ("InterPodAffinity", inter_pod_affinity::filter::prepare),
+    ("DynamicResources", dynamic_resources::prepare),
 ];
 
 /// The scores of kube-scheduler's default profile, with their weights.

@@ -1,0 +1,225 @@
+//! Chooses devices on one node for all pending claims of a pod, by backtracking. PURE.
+//!
+//! The search is exponential in the worst case, so it is bounded for each node and for the pod.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceConstraint,
+    DeviceRequestAllocationResult, ResourceClaim,
+};
+
+use super::inventory::{Availability, Counters, Device, Inventory};
+use super::request::{Alternative, Request};
+use crate::limits;
+use crate::node::Node;
+
+/// The API's limit of `status.allocation.devices.results`.
+const CLAIM_DEVICES_MAX: usize = 32;
+
+type Pick<'a> = (&'a Alternative, &'a Device);
+
+/// The devices that one alternative could get, and how many of them it needs.
+struct Candidates<'a> {
+    alternative: &'a Alternative,
+    devices: Vec<&'a Device>,
+    count: usize,
+}
+
+struct Search<'a> {
+    claims: &'a [Arc<ResourceClaim>],
+    counters: &'a Counters,
+    picks: Vec<Pick<'a>>,
+    steps_left: u64,
+}
+
+/// One result for each claim, or `None` if the node cannot satisfy them. The effort is subtracted from
+/// `budget`. An error (a failing selector, an exhausted budget) ends the pod's scheduling attempt.
+pub(super) fn allocate(
+    claims: &[Arc<ResourceClaim>],
+    requests: &[Request],
+    inventory: &Inventory,
+    node: &Node,
+    budget: &mut u64,
+) -> Result<Option<Vec<AllocationResult>>, String> {
+    let devices = inventory.on(node);
+    let mut choices = Vec::new();
+    for Request(alternatives) in requests {
+        let mut possible = Vec::new();
+        for alternative in alternatives {
+            spend(budget, devices.len() as u64)?;
+            possible.extend(candidates(alternative, &devices, budget)?);
+        }
+        if possible.is_empty() {
+            return Ok(None);
+        }
+        choices.push(possible);
+    }
+    let steps_left = limits::ALLOCATION_NODE_STEPS_MAX;
+    let mut search = Search { claims, counters: &inventory.counters, picks: Vec::new(), steps_left };
+    let is_found = search.satisfy(&choices);
+    spend(budget, steps_left - search.steps_left)?;
+    let results = claims.iter().enumerate().map(|(index, claim)| {
+        let picks: Vec<_> = search.picks.iter().copied().filter(|it| it.0.claim == index).collect();
+        result(claim, &picks)
+    });
+    Ok(is_found.then(|| results.collect()))
+}
+
+fn spend(budget: &mut u64, cost: u64) -> Result<(), String> {
+    *budget = budget.checked_sub(cost).ok_or("timed out trying to allocate devices")?;
+    Ok(())
+}
+
+fn candidates<'a>(
+    alternative: &'a Alternative,
+    on_node: &[(&'a Device, Availability)],
+    budget: &mut u64,
+) -> Result<Option<Candidates<'a>>, String> {
+    let mut devices = Vec::new();
+    for &(device, availability) in on_node {
+        let is_usable = alternative.tolerates(device)
+            && (availability == Availability::Free
+                || availability == Availability::InUse && alternative.is_admin());
+        if (is_usable || alternative.count().is_none()) && alternative.selects(device, budget)? {
+            if !is_usable {
+                return Ok(None);
+            }
+            devices.push(device);
+        }
+    }
+    let count = alternative.count().unwrap_or(devices.len());
+    let is_enough = (1..=devices.len().min(CLAIM_DEVICES_MAX)).contains(&count);
+    Ok(is_enough.then_some(Candidates { alternative, devices, count }))
+}
+
+impl<'a> Search<'a> {
+    fn satisfy(&mut self, requests: &[Vec<Candidates<'a>>]) -> bool {
+        let Some((first, rest)) = requests.split_first() else { return true };
+        first.iter().any(|it| self.pick(it.alternative, &it.devices, it.count, rest))
+    }
+
+    /// Picks `count` of `devices`, then satisfies the remaining requests.
+    fn pick(
+        &mut self,
+        alternative: &'a Alternative,
+        mut devices: &[&'a Device],
+        count: usize,
+        rest: &[Vec<Candidates<'a>>],
+    ) -> bool {
+        if count == 0 {
+            return self.satisfy(rest);
+        }
+        while devices.len() >= count
+            && self.steps_left > 0
+            && let Some((&device, later)) = devices.split_first()
+        {
+            self.steps_left = self.steps_left.saturating_sub(1 + self.picks.len() as u64);
+            if self.fits((alternative, device)) {
+                self.picks.push((alternative, device));
+                if self.pick(alternative, later, count - 1, rest) {
+                    return true;
+                }
+                self.picks.pop();
+            }
+            devices = later;
+        }
+        false
+    }
+
+    fn fits(&self, pick: Pick<'a>) -> bool {
+        let (alternative, device) = pick;
+        let conflicts = |(other, taken): &Pick<'_>| {
+            taken.id() == device.id()
+                && (other.claim == alternative.claim || !other.is_admin() && !alternative.is_admin())
+        };
+        let of_claim = self.picks.iter().filter(|it| it.0.claim == alternative.claim);
+        let spec = self.claims.get(alternative.claim).and_then(|it| it.spec.devices.as_ref());
+        let mut constraints = spec.into_iter().flat_map(|it| it.constraints.iter().flatten());
+        self.picks.len() < limits::POD_DEVICES_MAX
+            && of_claim.count() < CLAIM_DEVICES_MAX
+            && !self.picks.iter().any(conflicts)
+            && (alternative.is_admin() || self.has_counters_for(device))
+            && constraints.all(|constraint| self.obeys(constraint, pick))
+    }
+
+    fn has_counters_for(&self, device: &Device) -> bool {
+        device.consumes.iter().all(|(key, amount)| {
+            let exclusive = self.picks.iter().filter(|it| !it.0.is_admin());
+            let picked = exclusive.filter_map(|it| it.1.consumes.get(key).copied());
+            let needed = picked.fold(*amount, i128::saturating_add);
+            self.counters.get(key).is_some_and(|left| needed <= *left)
+        })
+    }
+
+    fn obeys(&self, constraint: &DeviceConstraint, (alternative, device): Pick<'_>) -> bool {
+        let applies = |to: &Alternative| {
+            to.claim == alternative.claim && to.is_among(constraint.requests.as_deref())
+        };
+        let name = constraint.match_attribute.as_ref().or(constraint.distinct_attribute.as_ref());
+        let Some(name) = name.filter(|_| applies(alternative)) else { return true };
+        let (value, must_match) = (device.attribute(name), constraint.match_attribute.is_some());
+        let mut others = self.picks.iter().filter(|it| applies(it.0));
+        value.is_some() && others.all(|it| (it.1.attribute(name) == value) == must_match)
+    }
+}
+
+fn result(claim: &ResourceClaim, picks: &[Pick<'_>]) -> AllocationResult {
+    let results = picks.iter().map(|(alternative, device)| DeviceRequestAllocationResult {
+        request: alternative.name.clone(),
+        driver: device.driver.clone(),
+        pool: device.pool.clone(),
+        device: device.spec.name.clone(),
+        admin_access: alternative.spec.admin_access,
+        tolerations: alternative.spec.tolerations.clone(),
+        ..DeviceRequestAllocationResult::default()
+    });
+    let mut chosen: Vec<&Alternative> = picks.iter().map(|pick| pick.0).collect();
+    chosen.dedup_by(|one, other| one.name == other.name);
+    let from_classes = chosen.iter().flat_map(|alternative| {
+        alternative.class.spec.config.iter().flatten().map(|config| DeviceAllocationConfiguration {
+            source: "FromClass".to_owned(),
+            requests: Some(vec![alternative.name.clone()]),
+            opaque: config.opaque.clone(),
+        })
+    });
+    let own = claim.spec.devices.iter().flat_map(|devices| devices.config.iter().flatten());
+    let own = own.filter(|config| chosen.iter().any(|it| it.is_among(config.requests.as_deref())));
+    let from_claim = own.map(|config| DeviceAllocationConfiguration {
+        source: "FromClaim".to_owned(),
+        requests: config.requests.clone(),
+        opaque: config.opaque.clone(),
+    });
+    let config = Some(from_classes.chain(from_claim).collect());
+    AllocationResult {
+        devices: Some(DeviceAllocationResult { results: Some(results.collect()), config }),
+        node_selector: node_term(picks).map(|it| NodeSelector { node_selector_terms: vec![it] }),
+        allocation_timestamp: None,
+    }
+}
+
+/// The nodes that can use all picked devices; `None` for every node.
+fn node_term(picks: &[Pick<'_>]) -> Option<NodeSelectorTerm> {
+    let mut all = NodeSelectorTerm::default();
+    if let Some(node) = picks.iter().find_map(|pick| pick.1.node_name.clone()) {
+        let (key, operator) = ("metadata.name".to_owned(), "In".to_owned());
+        let requirement = NodeSelectorRequirement { key, operator, values: Some(vec![node]) };
+        return Some(NodeSelectorTerm { match_fields: Some(vec![requirement]), ..all });
+    }
+    let selectors = picks.iter().filter_map(|pick| pick.1.node_selector.as_ref());
+    for term in selectors.flat_map(|selector| &selector.0.node_selector_terms) {
+        for (from, to) in [
+            (&term.match_expressions, &mut all.match_expressions),
+            (&term.match_fields, &mut all.match_fields),
+        ] {
+            for requirement in from.iter().flatten() {
+                let to = to.get_or_insert_default();
+                if !to.contains(requirement) {
+                    to.push(requirement.clone());
+                }
+            }
+        }
+    }
+    (all != NodeSelectorTerm::default()).then_some(all)
+}

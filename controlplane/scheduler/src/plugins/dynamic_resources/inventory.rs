@@ -1,0 +1,205 @@
+//! Published devices, and which of them are in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::NodeSelector as ApiNodeSelector;
+use k8s_openapi::api::resource::v1::{
+    self as api, AllocationResult, Counter, DeviceAttribute, DeviceClass, ResourceClaim,
+    ResourceSlice,
+};
+use kijabi_client::Key;
+use kijabi_client::quantity::parse_nanos;
+use kijabi_client::resource_claims::allocation_of;
+use kijabi_meta::cel::DeviceInput;
+
+use crate::node::Node;
+use crate::selector::NodeSelector;
+
+/// Amounts, in billionths, by driver, pool, counter set and counter (KEP-4815).
+pub(super) type Counters = BTreeMap<[String; 4], i128>;
+
+/// The scheduler's view of `resource.k8s.io`.
+#[derive(Debug, Default)]
+pub struct Devices {
+    pub(super) claims: BTreeMap<Key, Arc<ResourceClaim>>,
+    pub(super) classes: BTreeMap<Key, Arc<DeviceClass>>,
+    slices: BTreeMap<Key, Arc<Slice>>,
+    /// Decisions that are being written to the API, by pod uid.
+    pub(super) assumed: BTreeMap<String, Vec<Assignment>>,
+}
+
+/// A claim as it was when its pod was scheduled, and the allocation that the decision relies on.
+#[derive(Clone, Debug)]
+pub(super) struct Assignment {
+    pub(super) claim: Arc<ResourceClaim>,
+    pub(super) allocation: AllocationResult,
+}
+
+#[derive(Debug)]
+struct Slice {
+    object: Arc<ResourceSlice>,
+    devices: Vec<Arc<Device>>,
+}
+
+/// One device, compiled.
+#[derive(Debug)]
+pub(super) struct Device {
+    pub(super) driver: String,
+    pub(super) pool: String,
+    pub(super) spec: api::Device,
+    pub(super) input: DeviceInput,
+    pub(super) node_name: Option<String>,
+    pub(super) node_selector: Option<(ApiNodeSelector, NodeSelector)>,
+    pub(super) consumes: Counters,
+}
+
+/// Whether a device can be allocated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Availability {
+    Free,
+    InUse,
+    /// Its driver has not published all slices of its pool yet.
+    IncompletePool,
+}
+
+/// The devices of each pool's latest generation at one moment.
+#[derive(Default)]
+pub(super) struct Inventory {
+    /// By node name; under the empty name those that are not local to one node.
+    devices: BTreeMap<String, Vec<(Arc<Device>, Availability)>>,
+    /// What allocated devices have left of the shared counters.
+    pub(super) counters: Counters,
+}
+
+impl Devices {
+    /// Records a claim, unless a later version that the scheduler wrote itself is known already.
+    pub fn set_claim(&mut self, key: Key, claim: Option<Arc<ResourceClaim>>) {
+        let version = |claim: &ResourceClaim| {
+            claim.metadata.resource_version.as_ref().and_then(|it| it.parse::<u64>().ok())
+        };
+        match claim {
+            Some(new) if self.claims.get(&key).is_some_and(|old| version(old) > version(&new)) => {}
+            Some(new) => drop(self.claims.insert(key, new)),
+            None => drop(self.claims.remove(&key)),
+        }
+    }
+
+    /// Records a class, or its deletion.
+    pub fn set_class(&mut self, key: Key, class: Option<Arc<DeviceClass>>) {
+        self.classes.remove(&key);
+        self.classes.extend(class.map(|class| (key, class)));
+    }
+
+    /// Records a slice, or its deletion.
+    pub fn set_slice(&mut self, key: Key, slice: Option<Arc<ResourceSlice>>) {
+        self.slices.remove(&key);
+        if let Some(object) = slice {
+            let devices = object.spec.devices.iter().flatten();
+            let devices = devices.map(|device| Arc::new(Device::new(&object, device))).collect();
+            self.slices.insert(key, Arc::new(Slice { object, devices }));
+        }
+    }
+
+    /// Whether a pod that uses the claim is being bound.
+    pub(super) fn is_assumed(&self, claim: &ResourceClaim) -> bool {
+        self.assumed.values().flatten().any(|one| one.claim.metadata.uid == claim.metadata.uid)
+    }
+
+    fn in_use(&self) -> BTreeSet<[&str; 3]> {
+        let assumed = self.assumed.values().flatten().map(|one| &one.allocation);
+        let stored = self.claims.values().filter_map(|claim| allocation_of(claim));
+        let results = stored.chain(assumed).filter_map(|it| it.devices.as_ref()?.results.as_ref());
+        let exclusive = results.flatten().filter(|result| result.admin_access != Some(true));
+        exclusive.map(|result| [&*result.driver, &*result.pool, &*result.device]).collect()
+    }
+
+    pub(super) fn inventory(&self) -> Inventory {
+        let mut pools: BTreeMap<_, Vec<&Slice>> = BTreeMap::new();
+        for slice in self.slices.values() {
+            let spec = &slice.object.spec;
+            pools.entry((&spec.driver, &spec.pool.name)).or_default().push(slice);
+        }
+        let (in_use, mut inventory) = (self.in_use(), Inventory::default());
+        for mut slices in pools.into_values() {
+            let latest = slices.iter().map(|slice| slice.object.spec.pool.generation).max();
+            slices.retain(|slice| Some(slice.object.spec.pool.generation) == latest);
+            for slice in &slices {
+                let expected = usize::try_from(slice.object.spec.pool.resource_slice_count);
+                inventory.add(slice, expected == Ok(slices.len()), &in_use);
+            }
+        }
+        inventory
+    }
+}
+
+impl Inventory {
+    fn add(&mut self, slice: &Slice, is_complete: bool, in_use: &BTreeSet<[&str; 3]>) {
+        for set in slice.object.spec.shared_counters.iter().flatten() {
+            add_counters(&mut self.counters, &counters(&slice.object, &set.name, &set.counters), 1);
+        }
+        for device in &slice.devices {
+            let availability = if !is_complete {
+                Availability::IncompletePool
+            } else if in_use.contains(&device.id()) {
+                add_counters(&mut self.counters, &device.consumes, -1);
+                Availability::InUse
+            } else {
+                Availability::Free
+            };
+            let node = device.node_name.clone().unwrap_or_default();
+            self.devices.entry(node).or_default().push((device.clone(), availability));
+        }
+    }
+
+    /// The devices that a node can use, its own first.
+    pub(super) fn on(&self, node: &Node) -> Vec<(&Device, Availability)> {
+        let lists = [&*node.name, ""].into_iter().filter_map(|name| self.devices.get(name));
+        let reachable = lists.flatten().filter(|(device, _)| {
+            device.node_selector.as_ref().is_none_or(|it| it.1.matches(&node.name, &node.labels))
+        });
+        reachable.map(|(device, availability)| (&**device, *availability)).collect()
+    }
+}
+
+impl Device {
+    fn new(slice: &ResourceSlice, spec: &api::Device) -> Self {
+        let json = serde_json::to_value(spec).unwrap_or_default();
+        let selector = spec.node_selector.as_ref().or(slice.spec.node_selector.as_ref());
+        let sets = spec.consumes_counters.iter().flatten();
+        Self {
+            driver: slice.spec.driver.clone(),
+            pool: slice.spec.pool.name.clone(),
+            input: DeviceInput::new(&slice.spec.driver, &json),
+            node_name: spec.node_name.as_ref().or(slice.spec.node_name.as_ref()).cloned(),
+            node_selector: selector.map(|it| (it.clone(), NodeSelector::compile(it))),
+            consumes: sets.flat_map(|it| counters(slice, &it.counter_set, &it.counters)).collect(),
+            spec: spec.clone(),
+        }
+    }
+
+    pub(super) fn id(&self) -> [&str; 3] {
+        [&self.driver, &self.pool, &self.spec.name]
+    }
+
+    /// An attribute by `domain/name`. The driver may leave out its own domain.
+    pub(super) fn attribute(&self, name: &str) -> Option<&DeviceAttribute> {
+        let all = self.spec.attributes.as_ref()?;
+        all.get(name).or_else(|| all.get(name.strip_prefix(&self.driver)?.strip_prefix('/')?))
+    }
+}
+
+fn counters(slice: &ResourceSlice, set: &str, values: &BTreeMap<String, Counter>) -> Counters {
+    let entries = values.iter().map(|(name, counter)| {
+        let key = [&*slice.spec.driver, &*slice.spec.pool.name, set, name.as_str()];
+        (key.map(str::to_owned), parse_nanos(&counter.value.0).unwrap_or(0))
+    });
+    entries.collect()
+}
+
+fn add_counters(totals: &mut Counters, amounts: &Counters, sign: i128) {
+    for (key, amount) in amounts {
+        let total = totals.entry(key.clone()).or_default();
+        *total = total.saturating_add(amount.saturating_mul(sign));
+    }
+}

@@ -1,0 +1,96 @@
+//! Allocation through the whole scheduling decision.
+
+use serde_json::{Value, from_value, json};
+
+use super::*;
+use crate::testing::{World, node, pod};
+
+/// Nodes `a` and `b`, the class `any`, and on `b` one slice with the fields of `spec`.
+fn world(mut spec: Value) -> World {
+    let mut world = World::of(&[node("a", json!({})), node("b", json!({}))]);
+    spec["driver"] = "gpu.io".into();
+    spec["nodeName"] = "b".into();
+    if spec["pool"].is_null() {
+        spec["pool"] = json!({"name": "b", "generation": 1, "resourceSliceCount": 1});
+    }
+    let slice = Arc::new(from_value(json!({"spec": spec})).unwrap());
+    world.cluster.devices.set_slice(Key::new("", "b"), Some(slice));
+    world.cluster.devices.set_class(Key::new("", "any"), Some(Arc::default()));
+    world
+}
+
+/// Schedules a pod with one new claim, and returns `request=device` of each result.
+fn allocate(world: &mut World, devices: Value) -> Result<String, String> {
+    let name = format!("p{}", world.cluster.devices.claims.len());
+    let claim = from_value(json!({"metadata": {"uid": name}, "spec": {"devices": devices}}));
+    world.cluster.devices.set_claim(Key::new("default", &name), Some(Arc::new(claim.unwrap())));
+    let pod = pod(&name, json!({"resourceClaims": [{"name": "c", "resourceClaimName": name}]}));
+    assert_eq!(world.place(&pod)?, "b");
+    let devices = world.cluster.devices.assumed[&pod.uid][0].allocation.devices.clone().unwrap();
+    let results = devices.results.into_iter().flatten();
+    Ok(results.map(|it| format!("{}={}", it.request, it.device)).collect::<Vec<_>>().join(" "))
+}
+
+fn exactly(mut request: Value) -> Value {
+    request["deviceClassName"] = "any".into();
+    json!({"requests": [{"name": "r", "exactly": request}]})
+}
+
+fn on_buses(buses: impl IntoIterator<Item = i64>) -> Value {
+    let device = |(at, bus)| json!({"name": format!("d{at}"), "attributes": {"bus": {"int": bus}}});
+    json!({"devices": buses.into_iter().enumerate().map(device).collect::<Vec<_>>()})
+}
+
+#[test]
+fn a_device_is_exclusive_before_the_api_knows_except_for_administrators() {
+    let mut world = world(on_buses([0, 0]));
+    assert_eq!(allocate(&mut world, exactly(json!({}))).unwrap(), "r=d0");
+    assert!(allocate(&mut world, exactly(json!({"allocationMode": "All"}))).is_err());
+    let admin = exactly(json!({"allocationMode": "All", "adminAccess": true}));
+    assert_eq!(allocate(&mut world, admin).unwrap(), "r=d0 r=d1");
+    assert_eq!(allocate(&mut world, exactly(json!({}))).unwrap(), "r=d1");
+    let refused = allocate(&mut world, exactly(json!({}))).unwrap_err();
+    assert!(refused.contains("2 cannot allocate all claims"), "{refused}");
+}
+
+#[test]
+fn constraints_backtrack_over_devices_and_alternatives() {
+    let alternative = |name, count| json!({"name": name, "deviceClassName": "any", "count": count});
+    let claim = json!({"constraints": [{"matchAttribute": "gpu.io/bus", "requests": ["r"]}],
+        "requests": [{"name": "r", "firstAvailable": [alternative("l", 3), alternative("s", 2)]}]});
+    assert_eq!(allocate(&mut world(on_buses([0, 1, 2, 1])), claim).unwrap(), "r/s=d1 r/s=d3");
+}
+
+#[test]
+fn partitions_share_their_counters() {
+    let counters = |size: &str| json!({"memory": {"value": size}});
+    let part = |name: &str, size: &str| {
+        json!({"name": name, "consumesCounters": [{"counterSet": "s", "counters": counters(size)}]})
+    };
+    let mut world = world(json!({"sharedCounters": [{"name": "s", "counters": counters("8Gi")}],
+        "devices": [part("left", "4Gi"), part("whole", "8Gi"), part("right", "4Gi")]}));
+    assert!(allocate(&mut world, exactly(json!({"count": 3}))).is_err());
+    assert_eq!(allocate(&mut world, exactly(json!({}))).unwrap(), "r=left");
+    assert_eq!(allocate(&mut world, exactly(json!({}))).unwrap(), "r=right");
+}
+
+#[test]
+fn tainted_devices_and_incomplete_pools_are_left_alone() {
+    let mut spec = json!({"devices": [{"name": "d", "taints": [{"key": "k", "effect": "NoSchedule"}]}]});
+    let tolerant = exactly(json!({"tolerations": [{"key": "k", "operator": "Exists"}]}));
+    assert!(allocate(&mut world(spec.clone()), exactly(json!({}))).is_err());
+    assert_eq!(allocate(&mut world(spec.clone()), tolerant.clone()).unwrap(), "r=d");
+    spec["pool"] = json!({"name": "b", "generation": 1, "resourceSliceCount": 2});
+    assert!(allocate(&mut world(spec), tolerant).is_err());
+}
+
+#[test]
+fn a_hopeless_search_ends_and_a_failing_selector_is_reported() {
+    let mut world = world(on_buses((0..128).map(|at| at % 31)));
+    let mut claim = exactly(json!({"count": 32}));
+    claim["constraints"] = json!([{"distinctAttribute": "gpu.io/bus"}]);
+    assert!(allocate(&mut world, claim).is_err());
+    let selector = json!({"cel": {"expression": "device.attributes['gpu.io'].fast"}});
+    let refused = allocate(&mut world, exactly(json!({"selectors": [selector]}))).unwrap_err();
+    assert!(refused.contains("CEL runtime error: no such key: fast"), "{refused}");
+}
