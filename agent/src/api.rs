@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Event, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::Cache;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -100,6 +101,8 @@ pub trait ObjectSource: Send + Sync + 'static {
     fn watch_secret(&self, ns: &str, name: &str) -> ObjectChanges<Secret>;
     /// The handler that a RuntimeClass names.
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>, ApiError>;
+    /// A ResourceClaim, which must exist.
+    async fn resource_claim(&self, ns: &str, name: &str) -> Result<ResourceClaim, ApiError>;
     /// All services of a namespace.
     async fn services(&self, ns: &str) -> Result<Vec<Arc<Service>>, ApiError>;
     /// A token for a service account.
@@ -208,6 +211,10 @@ impl ObjectSource for Kube {
     fn watch_secret(&self, ns: &str, name: &str) -> ObjectChanges<Secret> {
         let secrets = Api::<Secret>::namespaced(self.client.clone(), ns);
         watcher::watch_object(secrets, name).map_err(ApiError::from).boxed()
+    }
+
+    async fn resource_claim(&self, ns: &str, name: &str) -> Result<ResourceClaim, ApiError> {
+        Ok(Api::namespaced(self.client.clone(), ns).get(name).await?)
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>, ApiError> {

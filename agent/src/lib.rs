@@ -10,6 +10,7 @@ mod balancers;
 mod command;
 pub mod containerd;
 mod csi;
+mod dra;
 mod error;
 pub mod events;
 pub mod eviction;

@@ -108,10 +108,7 @@ fn crates_use_only_what_they_may() {
             vec!["kijabi-server", "kijabi-disk", "kijabi-machine", "kube", "rocksdb"],
         ),
         ("controlplane/controllers", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"]),
-        (
-            "controlplane/scheduler",
-            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"],
-        ),
+        ("controlplane/scheduler", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"]),
         (
             "controlplane/ingress",
             vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],

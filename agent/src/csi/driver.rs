@@ -81,7 +81,7 @@ impl Driver {
 
 /// Calls a plugin behind a socket. Each call has a connection of its own: a driver may be replaced at any
 /// time.
-pub(super) async fn call<Q, A>(socket: &Path, path: &'static str, request: Q) -> Result<A, String>
+pub(crate) async fn call<Q, A>(socket: &Path, path: &'static str, request: Q) -> Result<A, String>
 where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,

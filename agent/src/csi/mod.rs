@@ -21,8 +21,7 @@ use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
-pub(crate) use self::driver::Driver;
-use self::driver::call;
+pub(crate) use self::driver::{Driver, call};
 use self::wire::{Nothing, PluginInfo, RegistrationStatus};
 use crate::limits::CSI_DRIVERS_MAX;
 use crate::node::is_reason;
@@ -38,6 +37,8 @@ const NODE_ID_NOTE: &str = "csi.volume.kubernetes.io/nodeid";
 pub(crate) struct Drivers {
     root: PathBuf,
     node: Arc<str>,
+    /// DRA drivers, which use the same plugin registry.
+    pub(crate) dra: Arc<crate::dra::Plugins>,
     known: Arc<RwLock<BTreeMap<String, Arc<Driver>>>>,
     turns: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
 }
@@ -56,7 +57,13 @@ struct Plugin {
 impl Drivers {
     /// The drivers that find each other below `root` (the kubelet's `--root-dir`).
     pub(crate) fn new(root: PathBuf, node: &str) -> Self {
-        Self { root, node: node.into(), known: Arc::default(), turns: Arc::default() }
+        Self {
+            root,
+            node: node.into(),
+            dra: Arc::default(),
+            known: Arc::default(),
+            turns: Arc::default(),
+        }
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -106,6 +113,9 @@ impl Drivers {
                         Err(error) => tracing::debug!(%error, "the CSINode is not up to date"),
                     }
                 }
+                if let Some(client) = &client {
+                    self.dra.wipe_slices(client, &self.node).await;
+                }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         };
@@ -126,7 +136,10 @@ impl Drivers {
             .collect();
         let mut is_changed = false;
         for path in gone {
-            if let Some(name) = plugins.remove(&path).and_then(|plugin| plugin.driver) {
+            let driver = plugins.remove(&path).and_then(|plugin| plugin.driver);
+            if !self.dra.unregister(&path)
+                && let Some(name) = driver
+            {
                 tracing::info!(driver = name, "the CSI driver is gone");
                 is_changed |= self.known.write().remove(&name).is_some();
             }
@@ -151,14 +164,15 @@ impl Drivers {
         is_changed
     }
 
-    /// Registers what is behind a socket, if it is a CSI driver.
+    /// Registers what is behind a socket, if it is a CSI or DRA driver.
     async fn register(&self, socket: &Path) -> Result<Option<String>, String> {
         let info: PluginInfo =
             call(socket, "/pluginregistration.Registration/GetInfo", Nothing {}).await?;
-        if info.kind != "CSIPlugin" {
-            return Ok(None);
-        }
-        let outcome = self.meet(socket, &info).await;
+        let outcome = match info.kind.as_str() {
+            "CSIPlugin" => self.meet(socket, &info).await,
+            "DRAPlugin" => self.dra.register(socket, &info),
+            _ => return Ok(None),
+        };
         let status = RegistrationStatus {
             plugin_registered: outcome.is_ok(),
             error: outcome.clone().err().unwrap_or_default(),

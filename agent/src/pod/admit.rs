@@ -118,7 +118,7 @@ pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<(&'st
 
 /// A field of the pod that asks for something this node does not implement. Such a pod is not
 /// started: running it without what it asks for could be worse than not running it.
-// Differs from Kubernetes: user namespaces, raw block volumes, resource claims and local AppArmor
+// Differs from Kubernetes: user namespaces, raw block volumes and local AppArmor
 // profiles are refused by this node, and so is the strict policy of supplemental groups, whichever
 // containerd runs.
 pub(super) fn unsupported(pod: &Pod) -> Option<String> {
@@ -126,9 +126,6 @@ pub(super) fn unsupported(pod: &Pod) -> Option<String> {
     let refuse = |what: &str| Some(format!("{what} not supported by this node"));
     if spec.host_users == Some(false) {
         return refuse("user namespaces (hostUsers: false) are");
-    }
-    if spec.resource_claims.as_ref().is_some_and(|it| !it.is_empty()) {
-        return refuse("resource claims are");
     }
     let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     if containers.clone().any(|it| it.volume_devices.as_ref().is_some_and(|it| !it.is_empty())) {

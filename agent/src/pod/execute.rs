@@ -17,7 +17,7 @@ use crate::runtime::{Mount, Observed, RunState, SandboxSpec};
 use crate::volume::{Places, blocking, sub_path};
 
 /// Wait after a sandbox or a container could not be made (the kubelet's pod back-off period).
-const RETRY_MILLIS: i64 = 10_000;
+pub(super) const RETRY_MILLIS: i64 = 10_000;
 
 /// What came of a plan's steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +106,7 @@ impl Worker {
             let text = "Pod sandbox changed, it will be killed and re-created.";
             self.shared.events.pod(pod, Kind::Normal, "SandboxChanged", text);
         }
+        self.prepare_resource_claims(pod).await?;
         let mut spec = self.sandbox_spec(pod, attempt);
         if !spec.log_dir.is_empty() {
             std::fs::create_dir_all(&spec.log_dir)
@@ -269,6 +270,7 @@ impl Worker {
         let memory_total = self.shared.node.allocatable.1;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
         let mut spec = spec::container(pod, wanted, prepared)?;
+        spec.cdi_devices = self.cdi_devices(pod, wanted)?;
         if let Some(target) = ephemeral::target(pod, &wanted.name) {
             let found = observed.latest(target).filter(|it| it.state == RunState::Running);
             let missing = || {

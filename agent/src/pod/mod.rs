@@ -7,6 +7,7 @@
 
 mod admit;
 pub mod backoff;
+mod devices;
 mod dispatch;
 pub mod env;
 pub mod ephemeral;

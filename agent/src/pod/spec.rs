@@ -172,6 +172,7 @@ pub(super) fn container(
         annotations: [(HASH.to_owned(), hash_of(wanted))].into(),
         log_path: format!("{}/{}.log", wanted.name, prepared.attempt),
         stdin: wanted.stdin.unwrap_or_default(),
+        cdi_devices: Vec::new(),
         stdin_once: wanted.stdin_once.unwrap_or_default(),
         tty: wanted.tty.unwrap_or_default(),
     })

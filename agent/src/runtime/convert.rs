@@ -216,6 +216,7 @@ pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
         labels: spec.labels.clone().into_iter().collect(),
         annotations: spec.annotations.clone().into_iter().collect(),
         log_path: spec.log_path.clone(),
+        cdi_devices: spec.cdi_devices.iter().cloned().map(|name| v1::CdiDevice { name }).collect(),
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
         tty: spec.tty,

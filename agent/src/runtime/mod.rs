@@ -412,6 +412,8 @@ pub struct ContainerSpec {
     pub annotations: BTreeMap<String, String>,
     /// Log file, relative to the sandbox's log folder.
     pub log_path: String,
+    /// Fully qualified CDI device names, such as `vendor.com/gpu=0`.
+    pub cdi_devices: Vec<String>,
     /// Keep standard input open.
     pub stdin: bool,
     /// Close it after the first attach.

@@ -34,6 +34,7 @@ use crate::api::ObjectSource;
 use crate::containerd::Paths;
 use crate::containerd::teardown::{mounts_below, unmount_below};
 use crate::csi::Drivers;
+use crate::dra::ResourceClaims;
 use crate::pod::fields::Around;
 use crate::quantity::units;
 
@@ -82,6 +83,11 @@ impl Volumes {
         shutdown: Shutdown,
     ) -> impl Future<Output = ()> + Send + use<> {
         self.claims.drivers.clone().run(client, shutdown)
+    }
+
+    /// The pods' resource claims, whose checkpoints live in the pods' directories.
+    pub(crate) fn resource_claims(&self) -> ResourceClaims<'_> {
+        ResourceClaims { pods: &self.pods, registry: &self.claims.drivers }
     }
 
     /// Begins to watch the ConfigMaps and Secrets that a pod mounts.
@@ -209,6 +215,7 @@ impl Volumes {
 
     /// Unmounts and deletes everything of a pod but its logs.
     pub async fn tear_down(&self, uid: &str) -> Result<(), String> {
+        self.resource_claims().unprepare(uid).await?;
         self.tokens.forget(uid);
         let folder = self.pod_folder(uid);
         let removed = blocking(move || {

@@ -151,7 +151,9 @@ fn profile_of(shared: &Shared, pod: &Pod) -> Option<Arc<Profile>> {
 fn matters(change: &Change<Pod>) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
-            old.spec != new.spec || old.metadata.labels != new.metadata.labels || claims_of(old).ne(claims_of(new))
+            old.spec != new.spec
+                || old.metadata.labels != new.metadata.labels
+                || claims_of(old).ne(claims_of(new))
         }
         _ => true,
     }

@@ -11,6 +11,7 @@ use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
 use k8s_openapi::api::core::v1::{
     ConfigMap, Event, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_agent::api::{ApiError, ObjectChanges, ObjectSource, PodChange};
 use parking_lot::Mutex;
@@ -206,6 +207,10 @@ impl ObjectSource for FakeApi {
 
     async fn attachment(&self, _: &str) -> Result<Option<VolumeAttachment>, ApiError> {
         Ok(None)
+    }
+
+    async fn resource_claim(&self, ns: &str, name: &str) -> Result<ResourceClaim, ApiError> {
+        Err(ApiError::NotFound(format!("{ns}/{name}")))
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>, ApiError> {

@@ -78,7 +78,8 @@ impl ResourceClaims {
         };
         check_owner(&claim, &key, &uid).map_err(Error::NotYet)?;
         let status = json!({"name": entry.name, "resourceClaimName": claim.name_any()});
-        let patch = json!({"metadata": {"uid": uid}, "status": {"resourceClaimStatuses": [status]}});
+        let patch =
+            json!({"metadata": {"uid": uid}, "status": {"resourceClaimStatuses": [status]}});
         let pods = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
         pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
         Ok(())
@@ -88,7 +89,9 @@ impl ResourceClaims {
     async fn reserve(&self, pod: &Pod, key: &Key) -> kube::Result<()> {
         let Some(claim) = self.claims.get(key) else { return Ok(()) };
         let uid = pod.uid().unwrap_or_default();
-        if node_of(pod).is_empty() || allocation_of(&claim).is_none() || is_reserved_for(&claim, &uid)
+        if node_of(pod).is_empty()
+            || allocation_of(&claim).is_none()
+            || is_reserved_for(&claim, &uid)
         {
             return Ok(());
         }

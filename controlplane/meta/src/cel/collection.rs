@@ -272,7 +272,9 @@ impl<'a> Map<'a> {
 
     pub(super) fn keys(&self) -> Vec<Value<'a>> {
         match self {
-            Self::Made(entries) | Self::Domains(entries) => entries.values().map(|(key, _)| key.clone()).collect(),
+            Self::Made(entries) | Self::Domains(entries) => {
+                entries.values().map(|(key, _)| key.clone()).collect()
+            }
             Self::Held(fields, shape) => {
                 let key = |name: &'a String| match &shape.form {
                     Form::Object(object) => {

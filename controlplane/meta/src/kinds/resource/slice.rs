@@ -47,7 +47,11 @@ impl Strategy for ResourceSlice {
         ] {
             let value = spec["pool"].int(field);
             if value < least {
-                errors.push(FieldError::invalid(format!("spec.pool.{field}"), &value.into(), detail));
+                errors.push(FieldError::invalid(
+                    format!("spec.pool.{field}"),
+                    &value.into(),
+                    detail,
+                ));
             }
         }
         let required = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
@@ -120,7 +124,11 @@ fn node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> 
         match value {
             Value::Null => continue,
             Value::Bool(false) => {
-                errors.push(FieldError::invalid(path, value, "must be either unset or set to true"));
+                errors.push(FieldError::invalid(
+                    path,
+                    value,
+                    "must be either unset or set to true",
+                ));
                 continue;
             }
             Value::String(name) => errors.extend(check::dns_subdomain(&path, name)),
@@ -174,7 +182,12 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
         ]
         .concat()
     }));
-    errors.extend(counter_sets(device, path, ("consumesCounters", "counterSet"), CONSUMED_SETS_MAX));
+    errors.extend(counter_sets(
+        device,
+        path,
+        ("consumesCounters", "counterSet"),
+        CONSUMED_SETS_MAX,
+    ));
     if selects_nodes {
         let required = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
                         `perDeviceNodeSelection` is set to true in the ResourceSlice spec";

@@ -6,13 +6,62 @@ use crate::kinds::resource::{self, claim, slice};
 use crate::kinds::table::{AGE, NAME, text};
 
 pub(super) const DEVICE_CLASS: Kind = Kind {
- group: "resource.k8s.io", kind: "DeviceClass", plural: "deviceclasses", singular: "deviceclass", namespaced: false, storage_prefix: "deviceclasses", schema: "io.k8s.api.resource.v1.DeviceClass", strategy: &resource::DeviceClass, columns: &[NAME,  AGE], ..COMMON };
+    group: "resource.k8s.io",
+    kind: "DeviceClass",
+    plural: "deviceclasses",
+    singular: "deviceclass",
+    namespaced: false,
+    storage_prefix: "deviceclasses",
+    schema: "io.k8s.api.resource.v1.DeviceClass",
+    strategy: &resource::DeviceClass,
+    columns: &[NAME, AGE],
+    ..COMMON
+};
 
 pub(super) const RESOURCE_CLAIM: Kind = Kind {
- group: "resource.k8s.io", kind: "ResourceClaim", plural: "resourceclaims", singular: "resourceclaim", subresources: &[status("ResourceClaim")], storage_prefix: "resourceclaims", schema: "io.k8s.api.resource.v1.ResourceClaim", strategy: &claim::ResourceClaim, columns: &[NAME, text("State", "Whether the claim is pending, allocated, reserved or deleted."), AGE], ..COMMON };
+    group: "resource.k8s.io",
+    kind: "ResourceClaim",
+    plural: "resourceclaims",
+    singular: "resourceclaim",
+    subresources: &[status("ResourceClaim")],
+    storage_prefix: "resourceclaims",
+    schema: "io.k8s.api.resource.v1.ResourceClaim",
+    strategy: &claim::ResourceClaim,
+    columns: &[
+        NAME,
+        text("State", "Whether the claim is pending, allocated, reserved or deleted."),
+        AGE,
+    ],
+    ..COMMON
+};
 
 pub(super) const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
- group: "resource.k8s.io", kind: "ResourceClaimTemplate", plural: "resourceclaimtemplates", singular: "resourceclaimtemplate",  storage_prefix: "resourceclaimtemplates", schema: "io.k8s.api.resource.v1.ResourceClaimTemplate", strategy: &claim::ResourceClaimTemplate, columns: &[NAME,  AGE], ..COMMON };
+    group: "resource.k8s.io",
+    kind: "ResourceClaimTemplate",
+    plural: "resourceclaimtemplates",
+    singular: "resourceclaimtemplate",
+    storage_prefix: "resourceclaimtemplates",
+    schema: "io.k8s.api.resource.v1.ResourceClaimTemplate",
+    strategy: &claim::ResourceClaimTemplate,
+    columns: &[NAME, AGE],
+    ..COMMON
+};
 
 pub(super) const RESOURCE_SLICE: Kind = Kind {
- group: "resource.k8s.io", kind: "ResourceSlice", plural: "resourceslices", singular: "resourceslice", namespaced: false, storage_prefix: "resourceslices", schema: "io.k8s.api.resource.v1.ResourceSlice", strategy: &slice::ResourceSlice, columns: &[NAME, text("Node", "The node that has the devices."), text("Driver", "The driver that manages the devices."), text("Pool", "The pool that the slice is part of."), AGE], ..COMMON };
+    group: "resource.k8s.io",
+    kind: "ResourceSlice",
+    plural: "resourceslices",
+    singular: "resourceslice",
+    namespaced: false,
+    storage_prefix: "resourceslices",
+    schema: "io.k8s.api.resource.v1.ResourceSlice",
+    strategy: &slice::ResourceSlice,
+    columns: &[
+        NAME,
+        text("Node", "The node that has the devices."),
+        text("Driver", "The driver that manages the devices."),
+        text("Pool", "The pool that the slice is part of."),
+        AGE,
+    ],
+    ..COMMON
+};

@@ -57,7 +57,8 @@ pub(super) fn allocate(
         choices.push(possible);
     }
     let steps_left = limits::ALLOCATION_NODE_STEPS_MAX;
-    let mut search = Search { claims, counters: &inventory.counters, picks: Vec::new(), steps_left };
+    let mut search =
+        Search { claims, counters: &inventory.counters, picks: Vec::new(), steps_left };
     let is_found = search.satisfy(&choices);
     spend(budget, steps_left - search.steps_left)?;
     let results = claims.iter().enumerate().map(|(index, claim)| {
@@ -132,7 +133,8 @@ impl<'a> Search<'a> {
         let (alternative, device) = pick;
         let conflicts = |(other, taken): &Pick<'_>| {
             taken.id() == device.id()
-                && (other.claim == alternative.claim || !other.is_admin() && !alternative.is_admin())
+                && (other.claim == alternative.claim
+                    || !other.is_admin() && !alternative.is_admin())
         };
         let of_claim = self.picks.iter().filter(|it| it.0.claim == alternative.claim);
         let spec = self.claims.get(alternative.claim).and_then(|it| it.spec.devices.as_ref());

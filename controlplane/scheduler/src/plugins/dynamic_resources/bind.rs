@@ -66,7 +66,11 @@ fn update(shared: &Shared, change: impl FnOnce(&mut Devices)) {
 }
 
 /// Writes the pod's allocations and reserves its claims for it. The error is for its event.
-pub(crate) async fn pre_bind(client: &Client, shared: &Shared, pod: &PodInfo) -> Result<(), String> {
+pub(crate) async fn pre_bind(
+    client: &Client,
+    shared: &Shared,
+    pod: &PodInfo,
+) -> Result<(), String> {
     if pod.resource_claims.is_empty() {
         return Ok(());
     }

@@ -21,8 +21,8 @@ use kijabi_client::resource_claims::{
     CONSUMERS_MAX, ClaimName, allocation_of, check_owner, consumers_of, is_reserved_for,
 };
 
-use self::inventory::{Assignment, Inventory};
 pub use self::inventory::Devices;
+use self::inventory::{Assignment, Inventory};
 use self::request::Request;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};

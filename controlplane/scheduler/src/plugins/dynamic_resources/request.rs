@@ -45,7 +45,8 @@ impl Request {
                 };
                 (format!("{}/{}", request.name, sub.name), spec)
             });
-            let all = listed.chain(exact).map(|(name, it)| Alternative::new(index, name, it, devices));
+            let all =
+                listed.chain(exact).map(|(name, it)| Alternative::new(index, name, it, devices));
             all.collect::<Result<_, _>>().map(Self)
         });
         compiled.collect()

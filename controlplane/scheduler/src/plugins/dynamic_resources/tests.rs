@@ -64,9 +64,7 @@ fn constraints_backtrack_over_devices_and_alternatives() {
 #[test]
 fn partitions_share_their_counters() {
     let counters = |size: &str| json!({"memory": {"value": size}});
-    let part = |name: &str, size: &str| {
-        json!({"name": name, "consumesCounters": [{"counterSet": "s", "counters": counters(size)}]})
-    };
+    let part = |name: &str, size: &str| json!({"name": name, "consumesCounters": [{"counterSet": "s", "counters": counters(size)}]});
     let mut world = world(json!({"sharedCounters": [{"name": "s", "counters": counters("8Gi")}],
         "devices": [part("left", "4Gi"), part("whole", "8Gi"), part("right", "4Gi")]}));
     assert!(allocate(&mut world, exactly(json!({"count": 3}))).is_err());
@@ -76,7 +74,8 @@ fn partitions_share_their_counters() {
 
 #[test]
 fn tainted_devices_and_incomplete_pools_are_left_alone() {
-    let mut spec = json!({"devices": [{"name": "d", "taints": [{"key": "k", "effect": "NoSchedule"}]}]});
+    let mut spec =
+        json!({"devices": [{"name": "d", "taints": [{"key": "k", "effect": "NoSchedule"}]}]});
     let tolerant = exactly(json!({"tolerations": [{"key": "k", "operator": "Exists"}]}));
     assert!(allocate(&mut world(spec.clone()), exactly(json!({}))).is_err());
     assert_eq!(allocate(&mut world(spec.clone()), tolerant.clone()).unwrap(), "r=d");
