@@ -18,6 +18,7 @@ mod csrcleaner;
 mod csrsigning;
 mod daemonset;
 mod deployment;
+mod discovery;
 mod disruption;
 mod endpoints;
 mod endpointslice;

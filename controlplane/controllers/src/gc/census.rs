@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, RwLock};
 
 use super::graph::Identity;
-use super::kinds::Kind;
+use crate::discovery::Kind;
 
 /// Told the namespace in which a number has changed; an empty one if that may be any.
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
@@ -113,7 +113,7 @@ mod tests {
             kind: "Boat".into(),
             plural: "boats".into(),
         };
-        census.listed(&Kind { resource, is_namespaced: true, is_collectable: true });
+        census.listed(&Kind { resource, is_namespaced: true, verbs: Vec::new() });
         census.add(&boat);
         assert_eq!(census.count("example.com", "boats", "g"), Some(2));
         census.remove(&boat);

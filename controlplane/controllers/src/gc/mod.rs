@@ -6,7 +6,6 @@
 
 mod census;
 mod graph;
-mod kinds;
 mod plan;
 mod reconcile;
 mod watch;
@@ -19,8 +18,8 @@ use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::census::Census;
 use self::graph::Graph;
-use self::kinds::Kinds;
 use self::reconcile::Collector;
+use crate::discovery::Kinds;
 use crate::{Context, worker};
 
 /// Objects looked at side by side (`--concurrent-gc-syncs` is 20 there).

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::Shared;
 use super::graph::{Identity, Work};
-use super::kinds::{Kind, Kinds};
+use crate::discovery::{Kind, Kinds};
 
 /// How often the kinds are looked at anew.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);

@@ -15,14 +15,16 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::core::discovery::verbs;
-use kube::discovery::{ApiCapabilities, ApiResource, Discovery, Scope};
 
 use self::plan::{Findings, Remaining};
+use crate::discovery::{Kind, Kinds};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 use crate::{Context, limits, worker};
 
 /// The wait before another look while content remains.
 const AGAIN: Duration = Duration::from_secs(2);
+/// Kinds of one namespace that are emptied concurrently.
+const KINDS_AT_ONCE: usize = 8;
 
 struct Namespaces {
     client: Client,
@@ -84,62 +86,55 @@ impl Namespaces {
     /// Deletes what is in the namespace; what it found left, and what failed.
     async fn empty(&self, namespace: &str) -> Findings {
         let mut findings = Findings::default();
-        let kinds = match self.deletable_kinds().await {
-            Ok(kinds) => kinds,
-            Err(error) => {
-                findings.discovery_error = Some(message_of(&error));
-                return findings;
-            }
-        };
-        let (pods, others): (Vec<_>, Vec<_>) =
-            kinds.into_iter().partition(|(kind, _)| kind.group.is_empty() && kind.plural == "pods");
+        let kinds = Kinds::discover(&self.client).await.unwrap_or_else(|error| {
+            findings.discovery_error = Some(message_of(&error));
+            Kinds::default()
+        });
+        if !kinds.stale.is_empty() {
+            let stale = kinds.stale.join(", ");
+            findings.discovery_error = Some(format!("stale GroupVersion discovery: {stale}"));
+        }
+        let (pods, others): (Vec<_>, Vec<_>) = kinds
+            .deletable()
+            .filter(|kind| kind.is_namespaced)
+            .partition(|kind| kind.resource.group.is_empty() && kind.resource.plural == "pods");
         // Pods first and alone: while any runs, what it uses stays.
         for group in [pods, others] {
-            for (kind, capabilities) in group {
-                match self.empty_kind(namespace, &kind, &capabilities).await {
-                    Ok(remaining) => findings.remaining.extend(remaining),
-                    Err(error) => findings.errors.push(message_of(&error)),
+            for batch in group.chunks(KINDS_AT_ONCE) {
+                let work = batch.iter().map(|kind| self.empty_kind(namespace, kind));
+                for outcome in futures::future::join_all(work).await {
+                    match outcome {
+                        Ok(remaining) => findings.remaining.extend(remaining),
+                        // Its definition was deleted since discovery.
+                        Err(error) if code_of(&error) == 404 => {}
+                        Err(error) => findings.errors.push(message_of(&error)),
+                    }
                 }
             }
-            if !findings.is_empty() {
+            if !findings.errors.is_empty() || !findings.remaining.is_empty() {
                 break;
             }
         }
         findings
     }
 
-    async fn deletable_kinds(&self) -> kube::Result<Vec<(ApiResource, ApiCapabilities)>> {
-        let discovery = Discovery::new(self.client.clone()).run().await?;
-        let kinds = discovery.groups().flat_map(|group| group.recommended_resources());
-        Ok(kinds
-            .filter(|(_, capabilities)| {
-                capabilities.scope == Scope::Namespaced
-                    && capabilities.supports_operation(verbs::DELETE)
-                    && capabilities.supports_operation(verbs::LIST)
-            })
-            .collect())
-    }
-
-    async fn empty_kind(
-        &self,
-        namespace: &str,
-        kind: &ApiResource,
-        capabilities: &ApiCapabilities,
-    ) -> kube::Result<Option<Remaining>> {
-        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, kind);
+    async fn empty_kind(&self, namespace: &str, kind: &Kind) -> kube::Result<Option<Remaining>> {
+        let (resource, all) = (&kind.resource, ListParams::default());
+        let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, resource);
+        let found = api.list_metadata(&all).await?.items;
+        if found.is_empty() {
+            return Ok(None);
+        }
         let params = DeleteParams::background();
-        if capabilities.supports_operation(verbs::DELETE_COLLECTION) {
-            match api.delete_collection(&params, &ListParams::default()).await {
-                Err(error) if !matches!(code_of(&error), 404 | 405) => return Err(error),
-                _ => {}
-            }
+        if kind.supports(verbs::DELETE_COLLECTION) {
+            ignore_not_found(api.delete_collection(&params, &all).await)?;
         } else {
-            for object in api.list_metadata(&ListParams::default()).await? {
+            for object in found {
                 let name = object.metadata.name.unwrap_or_default();
                 ignore_not_found(api.delete(&name, &params).await)?;
             }
         }
-        let left = api.list_metadata(&ListParams::default()).await?;
-        Ok(Remaining::of(&kind.plural, &kind.group, left.items.into_iter().map(|one| one.metadata)))
+        let left = api.list_metadata(&all).await?.into_iter().map(|one| one.metadata);
+        Ok(Remaining::of(&resource.plural, &resource.group, left))
     }
 }
