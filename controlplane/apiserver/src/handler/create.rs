@@ -71,15 +71,17 @@ impl Handlers {
             return Err(ApiError::generic(text));
         }
         fill_metadata(&mut object);
-        call.kind.rules().prepare_create(&mut object);
-        call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
-        call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         for tries_left in (0..GENERATE_NAME_TRIES).rev() {
+            // Kinds derive fields from the name, so each name starts from the unprepared object.
+            let mut object = if generates { object.clone() } else { object.take() };
             if generates {
                 let name = generated_name(meta(&object, "generateName"));
                 objectmeta::set(&mut object, "name", name.into());
             }
+            call.kind.rules().prepare_create(&mut object);
+            call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
+            call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
             match self.store_new(call, options, &mut object).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
                     if tries_left == 0 {
