@@ -79,7 +79,7 @@ impl Availability {
             let outcome = self.check(name, remote).await;
             (name, remote, outcome)
         });
-        let (mut described, mut all_well) = (Vec::new(), true);
+        let (mut described, mut verdicts, mut all_well) = (Vec::new(), Vec::new(), true);
         let before = self.aggregation.described();
         for (name, remote, outcome) in join_all(looks).await {
             let is_well = outcome.is_ok();
@@ -94,12 +94,16 @@ impl Availability {
                     .stale(),
             };
             described.push(description);
-            self.tell(cache, name, outcome.err()).await?;
+            verdicts.push((name, outcome.err()));
         }
         // Clients prefer the first version of a group.
         described.sort_by_key(|one| std::cmp::Reverse(one.priority));
         if *before != described {
             *self.aggregation.0.described.write() = Arc::new(described);
+        }
+        // Only now: whoever sees `Available` must find the resources in discovery.
+        for (name, trouble) in verdicts {
+            self.tell(cache, name, trouble).await?;
         }
         Ok(all_well)
     }
@@ -207,8 +211,11 @@ impl Availability {
             Value::String(time) if before["status"] == status => time.clone(),
             _ => now(),
         };
-        object["status"]["conditions"] = json!([{"type": "Available", "status": status,
-            "lastTransitionTime": time, "reason": reason, "message": message}]);
+        let available = json!({"type": "Available", "status": status,
+            "lastTransitionTime": time, "reason": reason, "message": message});
+        let others = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let others = others.into_iter().filter(|one| one["type"] != "Available");
+        object["status"]["conditions"] = std::iter::once(available).chain(others).collect();
         if let Err(refused) = self.client.update(&format!("{PATH}/{name}/status"), &object).await {
             // One that changed meanwhile comes again by itself.
             tracing::debug!(%refused, name, "the condition stays as it was");
