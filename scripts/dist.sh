@@ -36,7 +36,7 @@ build() {
     # With --target, build scripts and macros are built as ever.
     ROCKSDB_LIB_DIR="$libraries" \
     RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$crates=crates --remap-path-prefix=$PWD=kijabi" \
-        cargo build --profile "$profile" --locked --target "$host" -p kijabi
+        KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" cargo build --profile "$profile" --locked --target "$host" -p kijabi
     program="$CARGO_TARGET_DIR/$host/$profile/kijabi"
     if readelf --dynamic "$program" | grep NEEDED; then fail "$program needs shared libraries"; fi
 }
