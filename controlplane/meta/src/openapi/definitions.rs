@@ -12,6 +12,7 @@ use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const CRD: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1";
+const PRESERVES_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// The definitions of a document: what was asked for and all that this refers to.
 pub(super) struct Definitions {
@@ -75,11 +76,15 @@ impl Definitions {
             object = json!({});
         }
         object["type"] = "object".into();
-        object["x-kubernetes-group-version-kind"] = json!([served.gvk()]);
+        let mut metadata = self.meta("ObjectMeta");
+        if self.style == Style::V3 {
+            // Clients ignore a description beside a bare reference.
+            metadata = json!({ "allOf": [metadata] });
+        }
         for (field, mut value) in [
             ("apiVersion", json!({ "type": "string" })),
             ("kind", json!({ "type": "string" })),
-            ("metadata", self.meta("ObjectMeta")),
+            ("metadata", metadata),
         ] {
             if object.get("properties").is_none() {
                 object["properties"] = json!({});
@@ -90,8 +95,12 @@ impl Definitions {
             object["properties"][field] = value;
         }
         if self.style == Style::V2 {
+            if object[PRESERVES_UNKNOWN] == true {
+                object = json!({ "type": "object" });
+            }
             weaken(&mut object);
         }
+        object["x-kubernetes-group-version-kind"] = json!([served.gvk()]);
         let list = json!({
             "type": "object",
             "required": ["items"],
@@ -260,16 +269,23 @@ fn registered(target: &Type) -> Option<Value> {
 /// Takes out of a custom resource's schema what v2 cannot say.
 fn weaken(schema: &mut Value) {
     let Some(fields) = schema.as_object_mut() else { return };
-    for name in
-        ["oneOf", "anyOf", "not", "nullable", "default", "allOf", "x-kubernetes-validations"]
-    {
+    let is_nullable = |schema: &Value| schema["nullable"] == true;
+    let is_open = [PRESERVES_UNKNOWN, "nullable"].map(|name| fields.get(name));
+    if is_open.contains(&Some(&Value::Bool(true))) {
+        // kubectl would reject unknown fields and nulls by these.
+        fields.retain(|name, _| !matches!(name.as_str(), "type" | "items" | "properties"));
+    }
+    for name in ["oneOf", "anyOf", "not", "nullable", "default", "allOf"] {
         fields.remove(name);
     }
-    let keeps_unknown = fields.remove("x-kubernetes-preserve-unknown-fields").is_some();
-    let mixed = fields.remove("x-kubernetes-int-or-string").is_some();
-    if mixed || (keeps_unknown && !fields.contains_key("x-kubernetes-group-version-kind")) {
-        fields.retain(|name, _| name == "description");
-        return;
+    if let Some(Value::Array(mut required)) = fields.remove("required") {
+        required.retain(|name| {
+            let property = fields.get("properties").and_then(|all| all.get(name.as_str()?));
+            !property.or(fields.get("additionalProperties")).is_some_and(is_nullable)
+        });
+        if !required.is_empty() {
+            fields.insert("required".into(), required.into());
+        }
     }
     for name in ["items", "additionalProperties"] {
         if let Some(inner) = fields.get_mut(name) {

@@ -3,8 +3,8 @@
 //! Owns: the default profile. Must not know: queues and binding. A newcomer's trap: the first filter
 //! that refuses a node gives the reason users see, so the order is part of the behaviour.
 
-pub mod image_locality;
 pub mod dynamic_resources;
+pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
 pub mod node_name;
