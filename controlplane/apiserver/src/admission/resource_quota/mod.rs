@@ -80,7 +80,7 @@ impl Plugin for ResourceQuota {
         let may_use_more = attributes.operation == Operation::Create
             || !matches!(Sort::of(group, plural), Sort::Other(..));
         let may_be_limited = !attributes.namespace.is_empty()
-            && attributes.subresource.is_empty()
+            && matches!(attributes.subresource, "" | "resize")
             && !attributes.kind.storage_prefix.is_empty()
             && plural != "events"
             && may_use_more;
@@ -98,7 +98,8 @@ fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
     let charge = |object: &Value| Charge::of(group, plural, object, now);
     let before = match (attributes.operation, Sort::of(group, plural)) {
         (Operation::Create, _) => None,
-        (Operation::Update, Sort::Pod) => {
+        (Operation::Update, Sort::Pod) if attributes.subresource == "resize" => attributes.old.map(charge),
+(Operation::Update, Sort::Pod) => {
             // Its resources stay as they are, but it may come into another scope.
             let ends = |pod: &Value| pod["spec"]["activeDeadlineSeconds"].is_number();
             attributes.old.filter(|old| ends(old) != ends(object)).map(charge).map(Some)?

@@ -10,6 +10,7 @@ mod env_check;
 mod ephemeral;
 pub(crate) mod placement_check;
 mod probe_check;
+mod resize;
 pub(crate) mod resource_check;
 pub(crate) mod resources;
 mod security_check;
@@ -26,6 +27,7 @@ use crate::field::FieldError;
 use crate::kind::Strategy;
 
 pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
+pub use resize::{prepare_resize, validate_resize};
 pub use resources::{amount, whole_pod};
 
 /// The rules of Pods.

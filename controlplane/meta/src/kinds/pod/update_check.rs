@@ -161,7 +161,7 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(check::immutable("status.qosClass", class, class_before));
     if spec.text("restartPolicy") != "Always" {
         let failures_restart = spec.text("restartPolicy") == "OnFailure";
-        errors.extend(no_resurrection(status, before, "containerStatuses", failures_restart));
+        errors.extend(no_resurrection(spec, status, before, "containerStatuses", failures_restart));
     }
     for (list, field) in [("podIPs", "ip"), ("hostIPs", "ip")] {
         for (index, one) in status.list(list).iter().enumerate() {
@@ -172,7 +172,7 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// A container that will not be restarted stays terminated.
-fn no_resurrection(
+fn no_resurrection(spec: &Value,
     status: &Value,
     before: &Value,
     list: &str,
@@ -191,7 +191,10 @@ fn no_resurrection(
         if !end.is_object() || (failures_restart && end.int("exitCode") != 0) {
             continue;
         }
-        if alive.contains(old.text("name")) {
+        // A container's own restart policy and rules override the pod's.
+let may_restart = spec.list("containers").iter().any(|one| one.text("name") == old.text("name")
+ && (matches!(one.text("restartPolicy"), "Always" | "OnFailure") || one.has("restartPolicyRules")));
+if alive.contains(old.text("name")) && !may_restart {
             let detail = "may not be transitioned to non-terminated state";
             let path = format!("status.{list}[{index}].state");
             errors.push(FieldError::forbidden(path, detail));
