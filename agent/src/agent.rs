@@ -13,26 +13,31 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::api::Kube;
 use crate::balancers::Balancers;
+use crate::cgroups::Cgroups;
 use crate::containerd::{self, Paths, network};
+use crate::devices::Devices;
 use crate::events::Recorder;
 use crate::eviction::{self, Orders};
 use crate::image::{import, pause};
-use crate::limits::PULLS_MAX;
+use crate::limits::{PODS_MAX, PULLS_MAX};
 use crate::names::Sockets;
 use crate::node::Heartbeat;
+use crate::node::host::Host;
 use crate::node::machine::{self, Machine};
+use crate::node::settings::Settings;
 use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
 use crate::policies::Isolation;
 use crate::proxy::Proxy;
 use crate::routes::Routes;
-use crate::runtime::Runtime;
 use crate::runtime::cri::Cri;
+use crate::runtime::{Runtime, Version};
 use crate::server::{Bound, rotate_logs};
 use crate::services::Directory;
 use crate::stats::Stats;
 use crate::volume::Volumes;
 use crate::volume::folders::Folders;
+use crate::volume::image::Mounter;
 use crate::{Config, Error};
 
 /// How often our containerd is looked at.
@@ -46,27 +51,26 @@ const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let paths = Paths::new(&config.data_dir);
     let server = match &config.server {
-        Some(server) => Some(Bound::bind(server).await?),
+        Some(server) => Some(Bound::bind(server).await?.delegating(config.client.clone())),
         None => None,
     };
     let runtime = runtime(&config, &paths).await?;
-    let facts = Facts {
-        name: config.node_name.clone(),
-        address: config.node_ip.unwrap_or_else(machine::own_address),
-        machine: Machine::read(&paths.data),
-        pods_max: config.pods_max,
-        runtime: runtime.version().await?,
-        port: server.as_ref().map(|it| it.address().port()),
-        labels: config.labels.clone(),
-        taints: config.taints.clone(),
-        pod_cidr: config.pod_cidr.clone(),
-    };
+    let host = Arc::new(host(&config, &paths, runtime.as_ref()).await?);
+    let facts = facts(&config, &host, runtime.version().await?, server.as_ref());
     let address = facts.address;
     let directory = Directory::new();
     let source = Arc::new(Kube::new(config.client.clone(), directory.services.clone()));
-    let shared = shared(&config, &paths, &facts, source, runtime.clone(), &shutdown);
-    let heartbeat =
-        Heartbeat { client: config.client.clone(), facts, runtime, data: Some(paths.data.clone()) };
+    let shared = shared(&config, &paths, &facts, source, runtime.clone(), &host, &shutdown);
+    // Static pods start at once: the API server may depend on them.
+    let (node_ready, gate) = oneshot::channel();
+    let pods = tasks::spawn("pods", crate::pod::run_gated(shared.clone(), gate, shutdown.clone()));
+    let heartbeat = Heartbeat {
+        client: config.client.clone(),
+        facts,
+        runtime,
+        data: Some(paths.data.clone()),
+        host,
+    };
     let node = tokio::select! {
         () = shutdown.wait() => return Ok(()),
         node = heartbeat.register() => node,
@@ -76,6 +80,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         tasks::spawn("node-server", serving);
     }
     keep_room(&shared, &paths, &shutdown);
+    manage_host(&config, &shared, &shutdown);
     follow_volumes(&config, &shared, &paths, &shutdown);
     let own_runtime = config.runtime_endpoint.is_none();
     if own_runtime {
@@ -112,9 +117,62 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
     // A program that starts asks the API at once; one that has to wait for it gives up.
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
-    crate::pod::run(shared, shutdown).await;
-    let _ = heart.await;
+    let _ = node_ready.send(());
+    let _ = tokio::join!(pods, heart);
     Ok(())
+}
+
+async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<Host, Error> {
+    let apparmor = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
+    let (socket, snapshotter) = match &config.runtime_endpoint {
+        Some(socket) => (socket, "overlayfs"),
+        None => (&paths.socket, containerd::config::snapshotter(&paths.data)),
+    };
+    Ok(Host {
+        settings: Settings::load(config.settings_file.as_deref(), &paths.data)?,
+        machine: Machine::read(&paths.data),
+        features: runtime.features().await?,
+        has_apparmor: apparmor.is_ok_and(|enabled| enabled.starts_with('Y')),
+        kubelet_dir: config.kubelet_dir.clone(),
+        cgroups: Cgroups::discover("/sys/fs/cgroup".as_ref()),
+        devices: Devices::load(paths.data.join("device-plugins")),
+        image_mounter: Mounter {
+            socket: socket.display().to_string(),
+            snapshotter: snapshotter.to_owned(),
+        },
+        ..Host::default()
+    })
+}
+
+fn facts(config: &Config, host: &Host, runtime: Version, server: Option<&Bound>) -> Facts {
+    Facts {
+        name: config.node_name.clone(),
+        address: config.node_ip.unwrap_or_else(machine::own_address),
+        machine: host.machine.clone(),
+        pods_max: host.settings.max_pods.unwrap_or(PODS_MAX),
+        runtime,
+        port: server.map(|it| it.address().port()),
+        labels: config.labels.clone(),
+        taints: config.taints.clone(),
+        pod_cidr: config.pod_cidr.clone(),
+    }
+}
+
+/// Starts the tasks for mirror pods, device plugins and graceful node shutdown.
+fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
+    let mirrors = crate::static_pods::publish(
+        shared.clone(),
+        config.client.clone(),
+        config.components.clone(),
+    );
+    tasks::spawn_until("mirror-pods", shutdown.clone(), mirrors);
+    let plugins = crate::devices::run(shared.host.clone(), shutdown.clone());
+    tasks::spawn_until("device-plugins", shutdown.clone(), plugins);
+    tasks::spawn_until(
+        "node-shutdown",
+        shutdown.clone(),
+        crate::node::shutdown::run(shared.clone()),
+    );
 }
 
 /// Follows the CSI drivers of this node and its own folders for volumes.
@@ -180,6 +238,7 @@ fn shared(
     facts: &Facts,
     source: Arc<Kube>,
     runtime: Arc<dyn Runtime>,
+    host: &Arc<Host>,
     shutdown: &Shutdown,
 ) -> Arc<Shared> {
     let events = Recorder::start(source.clone(), &facts.name, shutdown.clone());
@@ -192,7 +251,8 @@ fn shared(
             ip: facts.address,
             runtime_name: facts.runtime.name.clone(),
             pods_max: facts.pods_max,
-            allocatable: (facts.machine.cpus as i64 * 1_000, facts.machine.memory_bytes as i64),
+            allocatable: host.allocatable(),
+            storage_bytes: host.allocatable_storage(),
             cluster_dns: config.cluster_dns.clone(),
             cluster_domain: config.cluster_domain.clone(),
             cgroup: paths.cgroup(),
@@ -200,6 +260,7 @@ fn shared(
         volumes: Some(Volumes::new(paths, &facts.name, config.kubelet_dir.clone())),
         pulls: Semaphore::new(PULLS_MAX),
         known: Known::default(),
+        host: host.clone(),
         stats: Stats::default(),
         orders: Orders::default(),
         isolation: config.runtime_endpoint.is_none().then(|| Isolation::new(&facts.name, paths)),

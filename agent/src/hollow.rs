@@ -115,6 +115,7 @@ async fn node(
             runtime_name: facts.runtime.name.clone(),
             pods_max: facts.pods_max,
             allocatable: (facts.machine.cpus as i64 * 1_000, facts.machine.memory_bytes as i64),
+            storage_bytes: facts.machine.disk_bytes as i64,
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             cgroup: String::new(),
@@ -125,8 +126,15 @@ async fn node(
         stats: Stats::default(),
         orders: Orders::default(),
         isolation: None,
+        host: Arc::default(),
     });
-    let heartbeat = Heartbeat { client: config.client.clone(), facts, runtime, data: None };
+    let heartbeat = Heartbeat {
+        client: config.client.clone(),
+        facts,
+        runtime,
+        data: None,
+        host: shared.host.clone(),
+    };
     tokio::select! {
         () = shutdown.wait() => return,
         _ = heartbeat.register() => {}

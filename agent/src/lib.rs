@@ -7,9 +7,11 @@
 
 pub mod api;
 mod balancers;
+mod cgroups;
 mod command;
 pub mod containerd;
 mod csi;
+mod devices;
 mod dra;
 mod error;
 pub mod events;
@@ -27,6 +29,7 @@ mod routes;
 pub mod runtime;
 pub mod server;
 mod services;
+mod static_pods;
 pub mod stats;
 mod time;
 pub mod volume;
@@ -74,8 +77,10 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
-    /// Most pods this node takes.
-    pub pods_max: u32,
+    /// A `KubeletConfiguration` file; without it `config.yaml` in `data_dir`, if that exists.
+    pub settings_file: Option<PathBuf>,
+    /// Control plane components that run in this process. Each is shown as a mirror pod.
+    pub components: Vec<&'static str>,
     /// The node's HTTPS server; none: no logs can be fetched from this node.
     pub server: Option<ServerConfig>,
 }
@@ -109,7 +114,8 @@ impl Config {
             taints: Vec::new(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
-            pods_max: limits::PODS_MAX,
+            settings_file: None,
+            components: Vec::new(),
             server: None,
         }
     }

@@ -46,6 +46,20 @@ pub const PROBE_BODY_BYTES: usize = 10 * 1024;
 pub const OBJECT_SYNC_MAX: Duration = Duration::from_secs(3);
 /// Payload of one configMap, secret or projected volume (Kubernetes' object limit).
 pub const VOLUME_PAYLOAD_BYTES: usize = 3 << 20;
+/// Redirects that an HTTP probe follows (the kubelet's).
+pub const PROBE_REDIRECTS_MAX: usize = 10;
+/// Size of a static pod's manifest.
+pub const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+/// Resources that device plugins may register.
+pub const DEVICE_PLUGINS_MAX: usize = 100;
+/// Time for one call to or from a device plugin.
+pub const DEVICE_CALL_MAX: Duration = Duration::from_secs(30);
+/// Token and access reviews that the node server has in flight.
+pub const REVIEWS_MAX: usize = 8;
+/// Review results that it caches.
+pub const REVIEWS_CACHED_MAX: usize = 1_024;
+/// Time for one review, including the wait for a free slot.
+pub const REVIEW_MAX: Duration = Duration::from_secs(10);
 /// Connections the node server holds at one time.
 pub const SERVER_CONNECTIONS_MAX: usize = 256;
 /// Time for a client of the node server to finish its TLS handshake.

@@ -15,6 +15,16 @@ pub fn units(quantity: &Quantity) -> Option<i64> {
     scaled(&quantity.0, 1)
 }
 
+/// Bytes in canonical binary notation, such as `2Mi`.
+pub fn binary(mut bytes: i64) -> String {
+    let mut step = 0;
+    while bytes != 0 && bytes % 1_024 == 0 && step < 4 {
+        bytes /= 1_024;
+        step += 1;
+    }
+    format!("{bytes}{}", ["", "Ki", "Mi", "Gi", "Ti"][step])
+}
+
 /// `text * factor`, rounded away from zero. `None` if it is no quantity or does not fit.
 fn scaled(text: &str, factor: i128) -> Option<i64> {
     let (negative, text) = match text.as_bytes().first()? {

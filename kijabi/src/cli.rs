@@ -296,6 +296,9 @@ pub(crate) struct Agent {
     /// How to reach the API server, and as whom.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
+    /// A KubeletConfiguration file; config.yaml in the agent's folder if not given.
+    #[arg(long)]
+    pub(crate) config: Option<PathBuf>,
     /// The agent's folder.
     #[arg(long, default_value = "/var/lib/kijabi/agent")]
     pub(crate) data_dir: PathBuf,

@@ -81,7 +81,7 @@ fn cni_folder() -> Result<PathBuf, Error> {
 }
 
 /// overlayfs where the kernel has it and the folder does not itself lie on an overlay.
-fn snapshotter(data: &Path) -> &'static str {
+pub(crate) fn snapshotter(data: &Path) -> &'static str {
     const OVERLAYFS_MAGIC: u64 = 0x794c_7630;
     let known = std::fs::read_to_string("/proc/filesystems")
         .is_ok_and(|list| list.lines().any(|line| line.ends_with("\toverlay")));

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use self::images::Images;
 use self::plan::{Candidate, Starved};
 use crate::events::Kind;
-use crate::node::machine::{MEMORY_LEFT_MIN, Pressure, memory_left};
+use crate::node::machine::{Pressure, memory_left};
 use crate::pod::Shared;
 
 /// How often it is looked (the kubelet's).
@@ -30,6 +30,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Why a pod has to go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
+    /// The reason in the pod's status.
+    pub reason: &'static str,
     /// A sentence.
     pub message: String,
     /// Whether it goes for the node's sake, not for its own doing.
@@ -62,7 +64,7 @@ impl Orders {
     }
 
     /// Tells a worker to end its pod. False: it was told before, or there is none.
-    fn give(&self, uid: &str, order: Order) -> bool {
+    pub(crate) fn give(&self, uid: &str, order: Order) -> bool {
         let mut all = self.0.lock();
         let Some((wake, place)) = all.get_mut(uid).filter(|it| it.1.is_none()) else {
             return false;
@@ -86,13 +88,14 @@ pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) 
         if end_those_over_limits(&shared, &pods).await {
             continue;
         }
-        let pressure = Pressure::read(&data);
+        let pressure = Pressure::read(&data, &shared.host.settings);
         let starved = [
             (pressure.memory, Starved::Memory),
             (pressure.disk, Starved::Disk),
             (pressure.pid, Starved::Processes),
         ];
         if let Some((_, starved)) = starved.into_iter().find(|(is_short, _)| *is_short) {
+            shared.host.status_changed.notify_one();
             if starved == Starved::Disk && images.free(&shared, u64::MAX).await > 0 {
                 // Maybe that was enough.
                 continue;
@@ -114,7 +117,11 @@ async fn end_those_over_limits(shared: &Shared, pods: &[Arc<Pod>]) -> bool {
     for pod in limited {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Some(message) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk)) {
-            any |= end(shared, pod, Order { message, is_disruption: false, grace: GRACE });
+            any |= end(
+                shared,
+                pod,
+                Order { reason: "Evicted", message, is_disruption: false, grace: GRACE },
+            );
         }
     }
     any
@@ -167,10 +174,16 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
         return;
     }
     let Some(first) = plan::first_to_go(candidates, starved) else { return };
+    let threshold =
+        shared.host.settings.threshold("memory.available", shared.host.machine.memory_bytes);
     let left = (starved == Starved::Memory)
-        .then(|| (MEMORY_LEFT_MIN as i64, memory_left().unwrap_or_default() as i64));
+        .then(|| (threshold as i64, memory_left().unwrap_or_default() as i64));
     let message = plan::message(&first, starved, left);
-    end(shared, &first.pod, Order { message, is_disruption: true, grace: GRACE });
+    end(
+        shared,
+        &first.pod,
+        Order { reason: "Evicted", message, is_disruption: true, grace: GRACE },
+    );
 }
 
 fn end(shared: &Shared, pod: &Pod, order: Order) -> bool {

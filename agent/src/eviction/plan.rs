@@ -9,7 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use crate::quantity::units;
+use crate::quantity::{binary, units};
 use crate::stats::disk::{DiskUse, PodDisk};
 
 /// From this priority on a pod is critical and stays.
@@ -43,16 +43,6 @@ pub(crate) struct Candidate {
     pub(crate) total: i64,
 }
 
-/// Bytes as Kubernetes writes them.
-fn shown(mut bytes: i64) -> String {
-    let mut step = 0;
-    while bytes != 0 && bytes % 1_024 == 0 && step < 4 {
-        bytes /= 1_024;
-        step += 1;
-    }
-    format!("{bytes}{}", ["", "Ki", "Mi", "Gi", "Ti"][step])
-}
-
 fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.iter();
     spec.flat_map(|it| it.containers.iter().chain(it.init_containers.iter().flatten()))
@@ -68,13 +58,17 @@ fn request(container: &Container, name: &str) -> i64 {
     amount(container, false, name).and_then(units).unwrap_or(0)
 }
 
-/// Whether a pod may be made to go at all.
+/// Whether a pod is static or has a system priority.
+pub(crate) fn is_critical(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|it| it.priority) >= Some(CRITICAL)
+        || crate::static_pods::is_static(pod)
+}
+
+/// Whether a pod may be evicted at all.
 pub(crate) fn may_go(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-    let priority = pod.spec.as_ref().and_then(|it| it.priority).unwrap_or(0);
-    priority < CRITICAL
+    !is_critical(pod)
         && pod.metadata.deletion_timestamp.is_none()
-        && !matches!(phase, Some("Succeeded" | "Failed"))
+        && !crate::pod::plan::has_ended(pod)
 }
 
 /// The pod that goes first: one that uses more than it asked for, the least important, the greediest.
@@ -95,14 +89,14 @@ pub(crate) fn message(one: &Candidate, starved: Starved, left: Option<(i64, i64)
     let name = starved.name();
     let mut text = format!("The node was low on resource: {name}. ");
     if let Some((threshold, available)) = left {
-        let (threshold, available) = (shown(threshold), shown(available));
+        let (threshold, available) = (binary(threshold), binary(available));
         let _ = write!(text, "Threshold quantity: {threshold}, available: {available}. ");
     }
     for container in containers(&one.pod) {
         let used = one.by_container.get(&container.name).copied().unwrap_or(0);
         if used > request(container, name) {
             let asked = amount(container, false, name).map_or("0", |it| &it.0);
-            let (container, used) = (&container.name, shown(used));
+            let (container, used) = (&container.name, binary(used));
             let _ = write!(
                 text,
                 "Container {container} was using {used}, request is {asked}, has larger consumption of {name}. "
@@ -145,7 +139,7 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
     let sum = limits.iter().sum::<i64>().max(inits().filter_map(limit).max().unwrap_or(0));
     // Kubernetes adds up what there is: a container without a limit has none to add.
     if !limits.is_empty() && disk.total().bytes > sum as u64 {
-        let sum = shown(sum);
+        let sum = binary(sum);
         return Some(format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {sum}. "
         ));

@@ -3,13 +3,16 @@
 //! Must not know: Kubernetes objects. A newcomer's trap: a simulated node gets a made-up machine
 //! from [`Machine::hollow`], so nothing else in the agent reads /proc for a Node's fields.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use rustix::fs::StatVfs;
 
+use super::settings::Settings;
+
 /// The facts a Node reports about its machine.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     /// CPUs.
     pub cpus: u64,
@@ -17,6 +20,8 @@ pub struct Machine {
     pub memory_bytes: u64,
     /// Bytes of the file system under the data folder.
     pub disk_bytes: u64,
+    /// Bytes of preallocated huge pages, by page size in bytes.
+    pub huge_pages: BTreeMap<u64, u64>,
     /// Kernel release.
     pub kernel: String,
     /// `PRETTY_NAME` of os-release.
@@ -40,6 +45,7 @@ impl Machine {
             cpus: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
             memory_bytes: meminfo("MemTotal").unwrap_or(0),
             disk_bytes: disk,
+            huge_pages: huge_pages(),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             os_image: os_image(&file("/etc/os-release")),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
@@ -55,6 +61,7 @@ impl Machine {
             cpus: 32,
             memory_bytes: 256 << 30,
             disk_bytes: 100 << 30,
+            huge_pages: BTreeMap::new(),
             kernel: "6.1.0-hollow".to_owned(),
             os_image: "Kijabi hollow node".to_owned(),
             machine_id: id.to_owned(),
@@ -80,8 +87,31 @@ fn os_image(os_release: &str) -> String {
         .map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-/// Bytes of memory that are to be left (the kubelet's default threshold).
-pub(crate) const MEMORY_LEFT_MIN: u64 = 100 << 20;
+fn number(path: impl AsRef<Path>) -> Option<u64> {
+    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+fn huge_pages() -> BTreeMap<u64, u64> {
+    let pool = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let size = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>().ok()? * 1024;
+        Some((size, size * number(entry.path().join("nr_hugepages"))?))
+    };
+    std::fs::read_dir("/sys/kernel/mm/hugepages")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(pool)
+        .collect()
+}
+
+/// How many processes and threads the kernel allows.
+pub(super) fn tasks_max() -> Option<u64> {
+    ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"]
+        .into_iter()
+        .filter_map(number)
+        .min()
+}
 
 /// Bytes of memory that can still be used.
 pub(crate) fn memory_left() -> Option<u64> {
@@ -91,40 +121,43 @@ pub(crate) fn memory_left() -> Option<u64> {
 /// How short the machine is of something, for the pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// Less than 100 MiB of memory is available (the kubelet's default threshold).
+    /// `memory.available` is below its threshold.
     pub memory: bool,
-    /// Less than a twentieth of the disk's usable bytes, or of its inodes, is free (k3s's thresholds).
-    // Differs from Kubernetes: the kubelet's are a tenth of the disk and 15 % for images, which
+    /// `nodefs.available` or `nodefs.inodesFree` is below its threshold.
+    // Differs from Kubernetes: the kubelet's defaults are a tenth of the disk and 15 % for images, which
     // many a developer's machine does not have; k3s has set both to 5 % for that reason.
     pub disk: bool,
-    /// Less than a twentieth of the process ids is free.
+    /// `pid.available` is below its threshold.
     pub pid: bool,
 }
 
 impl Pressure {
-    /// Looks now.
-    pub fn read(data: &Path) -> Self {
-        let disk = rustix::fs::statvfs(data).is_ok_and(|stat| is_short(&stat));
-        let number = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
+    /// Compares the machine with the `evictionHard` thresholds.
+    pub fn read(data: &Path, settings: &Settings) -> Self {
+        let disk = rustix::fs::statvfs(data).is_ok_and(|stat| is_short(&stat, settings));
         let processes = || {
             let load = std::fs::read_to_string("/proc/loadavg").ok()?;
             load.split_whitespace().nth(3)?.split_once('/')?.1.parse::<u64>().ok()
         };
-        let pid = match (number("/proc/sys/kernel/pid_max"), processes()) {
-            (Some(max), Some(used)) => max.saturating_sub(used) * 20 < max,
+        let pid = match (tasks_max(), processes()) {
+            (Some(max), Some(used)) => {
+                max.saturating_sub(used) < settings.threshold("pid.available", max)
+            }
             _ => false,
         };
-        let memory = memory_left().is_some_and(|bytes| bytes < MEMORY_LEFT_MIN);
+        let threshold = settings.threshold("memory.available", meminfo("MemTotal").unwrap_or(0));
+        let memory = memory_left().is_some_and(|bytes| bytes < threshold);
         Self { memory, disk, pid }
     }
 }
 
 /// Whether a file system is nearly full. What is kept back for root is no part of what can be used,
 /// as `df` counts it.
-fn is_short(disk: &StatVfs) -> bool {
+fn is_short(disk: &StatVfs, settings: &Settings) -> bool {
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);
-    let short = |available: u64, all: u64| available.saturating_mul(20) < all;
-    short(disk.f_bavail, used + disk.f_bavail) || short(disk.f_favail, disk.f_files)
+    let usable = (used + disk.f_bavail).saturating_mul(disk.f_frsize);
+    disk.f_bavail.saturating_mul(disk.f_frsize) < settings.threshold("nodefs.available", usable)
+        || disk.f_favail < settings.threshold("nodefs.inodesFree", disk.f_files)
 }
 
 /// The address other nodes reach this one under: the source address of the default route.
@@ -150,6 +183,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_short_when_a_twentieth_of_what_df_shows_is_free() {
+        let defaults = Settings::parse("{}").unwrap();
         let mut disk = rustix::fs::statvfs("/").unwrap();
         disk.f_blocks = 2_000;
         (disk.f_files, disk.f_favail) = (1_000, 1_000);
@@ -163,12 +197,12 @@ mod tests {
             (0, 0, true),
         ] {
             (disk.f_bfree, disk.f_bavail) = (free, available);
-            assert_eq!(is_short(&disk), short, "{free} {available}");
+            assert_eq!(is_short(&disk, &defaults), short, "{free} {available}");
         }
         (disk.f_bfree, disk.f_bavail, disk.f_favail) = (1_000, 1_000, 49);
-        assert!(is_short(&disk), "no inodes");
+        assert!(is_short(&disk, &defaults), "no inodes");
         disk.f_files = 0;
-        assert!(!is_short(&disk), "a file system that does not count inodes");
+        assert!(!is_short(&disk, &defaults), "a file system that does not count inodes");
     }
 
     #[test]

@@ -4,7 +4,10 @@
 //! the Lease is what keeps a node alive in the cluster's eyes; the status is sent only when it
 //! changed, or every five minutes.
 
+pub mod host;
 pub mod machine;
+pub mod settings;
+pub(crate) mod shutdown;
 pub mod status;
 
 use std::path::PathBuf;
@@ -18,6 +21,7 @@ use kijabi_base::tasks::Shutdown;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 
+use self::host::Host;
 use self::machine::Pressure;
 use self::status::Facts;
 use crate::api::ApiError;
@@ -38,6 +42,8 @@ pub struct Heartbeat {
     pub runtime: Arc<dyn Runtime>,
     /// The folder whose file system is watched for space; none for a simulated node.
     pub data: Option<PathBuf>,
+    /// Settings, devices and shutdown state of the machine.
+    pub host: Arc<Host>,
 }
 
 impl Heartbeat {
@@ -97,7 +103,8 @@ impl Heartbeat {
             };
             // A node that is not ready is looked at often: its pods wait for it.
             let ready = last.as_ref().is_some_and(|(status, _)| is_ready(status));
-            tokio::time::sleep(jittered(if ready { wait } else { RETRY_EVERY })).await;
+            let wait = jittered(if ready { wait } else { RETRY_EVERY });
+            let _ = tokio::time::timeout(wait, self.host.status_changed.notified()).await;
         }
     }
 
@@ -106,9 +113,20 @@ impl Heartbeat {
         &self,
         last: Option<&(NodeStatus, kijabi_base::clock::Instant)>,
     ) -> kube::Result<Option<(NodeStatus, kijabi_base::clock::Instant)>> {
-        let health = self.runtime.health().await.map_err(|error| error.to_string());
+        let health = if self.host.is_shutting_down() {
+            Err("node is shutting down".to_owned())
+        } else {
+            self.runtime
+                .health()
+                .await
+                .map_err(|error| format!("container runtime is down: {error}"))
+        };
         let images = self.runtime.images().await.unwrap_or_default();
-        let pressure = self.data.as_deref().map(Pressure::read).unwrap_or_default();
+        let pressure = self
+            .data
+            .as_deref()
+            .map(|data| Pressure::read(data, &self.host.settings))
+            .unwrap_or_default();
         let nodes: Api<Node> = Api::all(self.client.clone());
         // As with the kubelet, a Node that somebody deleted is registered again only when the
         // agent starts anew.
@@ -116,18 +134,28 @@ impl Heartbeat {
             tracing::warn!(node = self.facts.name, "the node was deleted");
             return Ok(None);
         };
-        let before = node.status.and_then(|it| it.conditions).unwrap_or_default();
+        let current = node.status.unwrap_or_default();
+        let before = current.conditions.clone().unwrap_or_default();
         let now = time::now();
-        let status = status::status(&self.facts, &health, pressure, &images, &before, now);
+        let mut status = status::status(&self.facts, &health, pressure, &images, &before, now);
+        if self.data.is_some() {
+            self.host.describe(&mut status);
+        }
+        let removed = status::adopt_extended_resources(&current, &mut status);
         let clock = kijabi_base::clock::now();
         if let Some((old, sent)) = last
+            && removed.is_empty()
             && !status::differs(old, &status)
             && !status::contradicts(&before, &status)
             && clock.duration_since(*sent) < NODE_REPORT_EVERY
         {
             return Ok(None);
         }
-        let patch = Patch::Strategic(json!({"status": status}));
+        let mut patch = json!({"status": status});
+        for name in removed {
+            patch["status"]["allocatable"][name] = serde_json::Value::Null;
+        }
+        let patch = Patch::Strategic(patch);
         nodes.patch_status(&self.facts.name, &PatchParams::default(), &patch).await?;
         for short_of in status::new_pressures(&before, &status) {
             tracing::warn!(node = self.facts.name, "{short_of}: no more pods are placed here");

@@ -126,6 +126,17 @@ pub fn status(
     }
 }
 
+/// Makes the extended resources that others added to the Node's capacity allocatable.
+/// Returns the allocatable resources that have no capacity any more.
+pub fn adopt_extended_resources(current: &NodeStatus, status: &mut NodeStatus) -> Vec<String> {
+    let allocatable = status.allocatable.get_or_insert_default();
+    for (name, amount) in current.capacity.iter().flatten() {
+        allocatable.entry(name.clone()).or_insert_with(|| amount.clone());
+    }
+    let listed = current.allocatable.iter().flat_map(BTreeMap::keys);
+    listed.filter(|name| !allocatable.contains_key(*name)).cloned().collect()
+}
+
 /// `containerd://1.6.20`: what a distribution appends after `~` or `+` is not part of the version.
 fn runtime_version(runtime: &Version) -> String {
     let version = runtime.version.split(['~', '+']).next().unwrap_or_default();
@@ -182,7 +193,7 @@ fn conditions(
         (kind.to_owned(), on, format!("KubeletHas{reason}"), format!("kubelet has {message}"))
     };
     let problem = match health {
-        Err(error) => Some(format!("container runtime is down: {error}")),
+        Err(error) => Some(error.clone()),
         Ok(health) => match (&health.runtime, &health.network) {
             (Some(runtime), _) => Some(format!("container runtime not ready: {runtime}")),
             (None, Some(network)) => {
@@ -328,7 +339,7 @@ mod tests {
         );
         assert_eq!(ready(&broken).status, "False");
         assert_eq!(ready(&broken).last_transition_time, Some(time(at(99))));
-        assert_eq!(ready(&broken).message.as_deref(), Some("container runtime is down: no answer"));
+        assert_eq!(ready(&broken).message.as_deref(), Some("no answer"));
         assert!(differs(&first, &broken));
 
         let mut written = conditions;

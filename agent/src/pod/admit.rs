@@ -4,10 +4,12 @@
 //! not know: how a refusal is reported. A newcomer's trap: the scheduler has said yes already; this
 //! is the last look, for pods bound by hand and for what only the node can know.
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
-use super::plan::{app_containers, init_containers, is_sidecar};
-use super::resources;
+use super::plan::all_containers;
+use super::{confinement, resources, spec};
+use crate::node::host::Host;
+use crate::runtime::Profile;
 
 /// Kernel parameters a pod may set: those that are its own and harm nobody else (Kubernetes' list).
 const SAFE_SYSCTLS: [&str; 12] = [
@@ -39,45 +41,38 @@ impl std::ops::Add for Amount {
     fn add(self, other: Self) -> Self {
         Self {
             pods: self.pods + other.pods,
-            cpu: self.cpu + other.cpu,
-            memory: self.memory + other.memory,
+            cpu: self.cpu.saturating_add(other.cpu),
+            memory: self.memory.saturating_add(other.memory),
         }
     }
 }
 
 impl Amount {
-    fn max(self, other: Self) -> Self {
-        Self {
-            pods: self.pods.max(other.pods),
-            cpu: self.cpu.max(other.cpu),
-            memory: self.memory.max(other.memory),
-        }
-    }
-
     /// What a pod needs at its peak, by its requests.
     pub(super) fn of(pod: &Pod) -> Self {
-        let of = |it: &Wanted| Self {
-            pods: 0,
-            cpu: resources::cpu(it).0.unwrap_or(0),
-            memory: resources::memory(it).0.unwrap_or(0),
-        };
-        let apps = app_containers(pod).iter().map(of).fold(Self::default(), |a, b| a + b);
-        // Init containers run one after the other, each beside the sidecars before it.
-        let (mut sidecars, mut peak) = (Self::default(), Self::default());
-        for it in init_containers(pod) {
-            let with = sidecars + of(it);
-            if is_sidecar(it) {
-                sidecars = with;
-            }
-            peak = peak.max(with);
+        Self {
+            pods: 1,
+            cpu: resources::pod_request(pod, "cpu"),
+            memory: resources::pod_request(pod, "memory"),
         }
-        let (cpu, memory) = resources::overhead_amounts(pod);
-        Self { pods: 1, cpu, memory } + (apps + sidecars).max(peak)
     }
 }
 
-/// Why the node refuses a pod for good, in the kubelet's words: reason and message.
-pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<(&'static str, String)> {
+/// A reason and a message, in the kubelet's words.
+pub(super) type Refusal = (&'static str, String);
+
+/// Why this machine cannot run a pod, whatever else runs on it.
+pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
+    if host.is_shutting_down() {
+        return Some(("NodeShutdown", "Pod was rejected as the node is shutting down.".to_owned()));
+    }
+    let mut profiles = all_containers(pod).filter_map(|it| confinement::apparmor(pod, it));
+    if !host.has_apparmor && profiles.any(|it| it != Profile::Unconfined) {
+        return Some((
+            "AppArmor",
+            "Cannot enforce AppArmor: AppArmor is not enabled on the host".to_owned(),
+        ));
+    }
     let spec = pod.spec.as_ref();
     if let Some(os) = spec.and_then(|it| it.os.as_ref()).filter(|it| it.name != "linux") {
         let message = format!(
@@ -88,17 +83,64 @@ pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<(&'st
     }
     let security = spec.and_then(|it| it.security_context.as_ref());
     let sysctls = security.and_then(|it| it.sysctls.as_ref());
+    let is_allowed = |name: &str| {
+        let mut patterns = host.settings.allowed_unsafe_sysctls.iter();
+        SAFE_SYSCTLS.contains(&name)
+            || patterns.any(|it| {
+                it.strip_suffix('*').map_or(it == name, |prefix| name.starts_with(prefix))
+            })
+    };
     if let Some(it) =
-        sysctls.into_iter().flatten().find(|it| !SAFE_SYSCTLS.contains(&it.name.as_str()))
+        sysctls.into_iter().flatten().find(|it| !is_allowed(&spec::sysctl_name(&it.name)))
     {
         let message = format!("forbidden sysctl: {:?} not allowlisted", it.name);
         return Some(("SysctlForbidden", message));
     }
-    // Only containerd 2 could do it, and it is not asked to.
-    if security.and_then(|it| it.supplemental_groups_policy.as_deref()) == Some("Strict") {
+    if !host.features.strict_groups
+        && security.and_then(|it| it.supplemental_groups_policy.as_deref()) == Some("Strict")
+    {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
         return Some(("SupplementalGroupsPolicyNotSupported", message.to_owned()));
     }
+    None
+}
+
+/// Refuses a pod that needs a host port which one of `others` holds.
+pub(super) fn port_conflict<'a>(
+    pod: &Pod,
+    others: impl Iterator<Item = &'a Pod>,
+) -> Option<Refusal> {
+    let wanted = spec::ports(pod);
+    let is_any = |address: &str| matches!(address, "" | "0.0.0.0");
+    let conflicts = others.flat_map(spec::ports).any(|held| {
+        wanted.iter().any(|it| {
+            (it.host_port, &it.protocol) == (held.host_port, &held.protocol)
+                && (it.host_ip == held.host_ip || is_any(&it.host_ip) || is_any(&held.host_ip))
+        })
+    });
+    let message =
+        "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+    conflicts.then(|| ("NodePorts", message.to_owned()))
+}
+
+/// Why a resize to the requests of `pod` is `Infeasible` or `Deferred`. `used` leaves the pod out.
+pub(super) fn pending_resize(pod: &Pod, used: Amount, capacity: Amount) -> Option<Refusal> {
+    let wanted = Amount::of(pod);
+    for (what, wanted, capacity) in
+        [("cpu", wanted.cpu, capacity.cpu), ("memory", wanted.memory, capacity.memory)]
+    {
+        if wanted > capacity {
+            let message = format!(
+                "Node didn't have enough capacity: {what}, requested: {wanted}, capacity: {capacity}"
+            );
+            return Some(("Infeasible", message));
+        }
+    }
+    refusal(pod, Amount { pods: 0, ..used }, capacity).map(|(_, message)| ("Deferred", message))
+}
+
+/// Refuses a pod whose requests do not fit next to what is `used`.
+pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<Refusal> {
     let wanted = Amount::of(pod);
     [
         ("OutOfpods", "pods", wanted.pods, used.pods, capacity.pods),
@@ -106,7 +148,7 @@ pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<(&'st
         ("OutOfmemory", "memory", wanted.memory, used.memory, capacity.memory),
     ]
     .into_iter()
-    .find(|(_, _, wanted, used, capacity)| *wanted > 0 && used + wanted > *capacity)
+    .find(|(_, _, wanted, used, capacity)| *wanted > 0 && used.saturating_add(*wanted) > *capacity)
     .map(|(reason, what, wanted, used, capacity)| {
         let message = format!(
             "Node didn't have enough resource: {what}, requested: {wanted}, used: {used}, \
@@ -118,27 +160,16 @@ pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<(&'st
 
 /// A field of the pod that asks for something this node does not implement. Such a pod is not
 /// started: running it without what it asks for could be worse than not running it.
-// Differs from Kubernetes: user namespaces, raw block volumes and local AppArmor
-// profiles are refused by this node, and so is the strict policy of supplemental groups, whichever
-// containerd runs.
+// Differs from Kubernetes: raw block volumes are refused by this node.
 pub(super) fn unsupported(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let refuse = |what: &str| Some(format!("{what} not supported by this node"));
-    if spec.host_users == Some(false) {
-        return refuse("user namespaces (hostUsers: false) are");
-    }
+
     let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    if containers.clone().any(|it| it.volume_devices.as_ref().is_some_and(|it| !it.is_empty())) {
+    if containers.any(|it| it.volume_devices.as_ref().is_some_and(|it| !it.is_empty())) {
         return refuse("raw block volumes (volumeDevices) are");
     }
-    let of_pod = spec.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
-    let local = |it: &Wanted| {
-        let own = it.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
-        own.or(of_pod).is_some_and(|it| it.type_ == "Localhost")
-    };
-    if containers.any(local) {
-        return refuse("local AppArmor profiles are");
-    }
+
     None
 }
 
@@ -192,14 +223,14 @@ mod tests {
             pod(json!({"containers": [],
                        "securityContext": {"sysctls": [{"name": name, "value": "1"}]}}))
         };
-        assert_eq!(refusal(&sysctl("net.ipv4.tcp_syncookies"), used, capacity), None);
-        assert_eq!(refusal(&sysctl("kernel.msgmax"), used, capacity).unwrap().0, "SysctlForbidden");
+        assert_eq!(unfit(&sysctl("net.ipv4.tcp_syncookies"), &Host::default()), None);
+        assert_eq!(unfit(&sysctl("kernel.msgmax"), &Host::default()).unwrap().0, "SysctlForbidden");
         let strict = pod(json!({"containers": [],
                                 "securityContext": {"supplementalGroupsPolicy": "Strict"}}));
-        let (reason, _) = refusal(&strict, used, capacity).unwrap();
+        let (reason, _) = unfit(&strict, &Host::default()).unwrap();
         assert_eq!(reason, "SupplementalGroupsPolicyNotSupported");
         let windows = pod(json!({"containers": [], "os": {"name": "windows"}}));
-        assert_eq!(refusal(&windows, used, capacity).unwrap().0, "PodOSNotSupported");
+        assert_eq!(unfit(&windows, &Host::default()).unwrap().0, "PodOSNotSupported");
     }
 
     #[test]
@@ -207,18 +238,9 @@ mod tests {
         let cases = [
             (json!({"containers": []}), None),
             (
-                json!({"containers": [], "hostUsers": false}),
-                Some("user namespaces (hostUsers: false) are not supported by this node"),
-            ),
-            (
                 json!({"containers": [{"name": "c", "volumeDevices":
                     [{"name": "v", "devicePath": "/dev/x"}]}]}),
                 Some("raw block volumes (volumeDevices) are not supported by this node"),
-            ),
-            (
-                json!({"containers": [{"name": "c", "securityContext": {"appArmorProfile":
-                    {"type": "Localhost", "localhostProfile": "x"}}}]}),
-                Some("local AppArmor profiles are not supported by this node"),
             ),
         ];
         for (spec, wanted) in cases {

@@ -31,6 +31,11 @@ impl Backoff {
         self.current.map_or(BACKOFF_FIRST, |(wait, _)| wait)
     }
 
+    /// Shortens the present wait to at most `max`.
+    pub fn cap(&mut self, max: Duration) {
+        self.current = self.current.map(|(wait, set)| (wait.min(max), set));
+    }
+
     /// Notes that another try is made now, after a failure at `failed_at`.
     pub fn tried(&mut self, failed_at: Millis, now: Millis) {
         let wait = match self.current.filter(|(_, set)| !expired(*set, failed_at)) {

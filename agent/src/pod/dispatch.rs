@@ -11,19 +11,20 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_base::tasks::Shutdown;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::admit::{self, Amount};
+use super::admit::{self, Amount, Refusal};
+use super::plan::has_ended;
 use super::worker::{Update, Worker};
-use super::{Shared, status};
+use super::{Shared, resize, resources, status};
 use crate::api::PodChange;
+use crate::cgroups::Limits;
 use crate::events::Kind;
 use crate::limits::RELIST_EVERY;
 use crate::runtime::PodRecord;
+use crate::static_pods::{Manifests, is_mirror, is_static};
 
-/// What a pod has that stands for a file of a node (a static pod).
-const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Relists between two looks for folders of pods that are no more.
 const FOLDER_CHECK_RELISTS: u32 = 60;
 
@@ -33,19 +34,35 @@ struct Handle {
     task: JoinHandle<()>,
     /// Whether the node had room for it.
     admitted: bool,
+    /// The pod as the API has it, while its resize is pending.
+    desired: Option<Pod>,
 }
 
 /// Runs the pods of a node until `shutdown`.
 pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) {
+    let (_, open) = oneshot::channel();
+    run_gated(shared, open, shutdown).await;
+}
+
+/// Like [`run`], but only static pods are started until `gate` resolves.
+pub(crate) async fn run_gated(
+    shared: Arc<Shared>,
+    gate: oneshot::Receiver<()>,
+    shutdown: Shutdown,
+) {
+    let (source, node) = (shared.source.clone(), shared.node.name.clone());
+    let mut changes = futures::stream::once(gate).flat_map(|_| source.pods(&node));
     let mut dispatch = Dispatch {
         changes_seen: false,
         seen: BTreeMap::new(),
         workers: BTreeMap::new(),
         shutdown: shutdown.clone(),
         relists: 0,
+        manifests: Manifests::default(),
+        burstable_cpu: None,
         shared,
     };
-    let mut changes = dispatch.shared.source.pods(&dispatch.shared.node.name);
+
     let mut relist = tokio::time::interval(RELIST_EVERY);
     relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -69,10 +86,14 @@ struct Dispatch {
     /// Whether the API's full list has come.
     changes_seen: bool,
     relists: u32,
+    manifests: Manifests,
+    /// The millicores that the cgroup of Burstable pods was last weighted with.
+    burstable_cpu: Option<i64>,
 }
 
 impl Dispatch {
     fn change(&mut self, change: PodChange) {
+        self.shared.host.mirrors.observe(&change);
         match change {
             PodChange::Applied(pod) => self.apply(*pod),
             PodChange::Deleted(pod) => {
@@ -89,8 +110,7 @@ impl Dispatch {
                 });
                 let uids: BTreeSet<String> =
                     pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
-                let gone: Vec<String> =
-                    self.workers.keys().filter(|uid| !uids.contains(*uid)).cloned().collect();
+                let gone: Vec<String> = self.absent(&uids, false);
                 for pod in pods {
                     self.apply(pod);
                 }
@@ -99,28 +119,125 @@ impl Dispatch {
                 }
             }
         }
+        self.retry_resizes();
+    }
+
+    /// The workers of static pods, or of the others, that are not among `uids`.
+    fn absent(&self, uids: &BTreeSet<String>, of_static: bool) -> Vec<String> {
+        let all = self.workers.iter().filter(|(uid, handle)| {
+            !uids.contains(*uid) && is_static(&handle.updates.borrow().pod) == of_static
+        });
+        all.map(|(uid, _)| uid.clone()).collect()
     }
 
     fn apply(&mut self, pod: Pod) {
-        let Some(uid) = pod.metadata.uid.clone() else { return };
-        if pod.metadata.annotations.iter().any(|them| them.contains_key(MIRROR)) {
-            self.remove_mirror(&pod, uid);
-            return;
+        let Some(uid) = pod.metadata.uid.clone().filter(|_| !is_mirror(&pod)) else { return };
+        if self.workers.get(&uid).is_some_and(|it| !it.task.is_finished()) {
+            return self.update(&uid, pod);
         }
-        if let Some(handle) = self.workers.get(&uid).filter(|it| !it.task.is_finished()) {
-            handle.updates.send_replace(Update { pod: Arc::new(pod), gone: false });
-            return;
-        }
-        let ended = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-        let ended = matches!(ended, Some("Succeeded" | "Failed"));
+        let ended = has_ended(&pod);
+        let is_running = pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Running");
+        // After a restart of the agent, a resize that had not been applied is admitted anew.
+        let allocated = resize::as_reported(&pod);
         if !ended
+            && !is_running
             && pod.metadata.deletion_timestamp.is_none()
-            && let Some((reason, message)) = self.refusal(&pod)
+            && let Some((reason, message)) = self.refusal(&allocated)
         {
-            self.refuse(pod, reason, message);
+            return self.refuse(pod, reason, message);
+        }
+        let desired = resize::differs(&allocated, &pod).then_some(pod);
+        self.start(uid, Update::new(Arc::new(allocated)), !ended).desired = desired;
+    }
+
+    /// Passes a pod on to its worker, with its old resources if the new ones do not fit.
+    fn update(&mut self, uid: &str, pod: Pod) {
+        let Some(before) = self.workers.get(uid).map(|it| it.updates.borrow().clone()) else {
+            return;
+        };
+        let is_resize = resize::differs(&before.pod, &pod);
+        let pending_resize = is_resize
+            .then(|| admit::pending_resize(&pod, self.used(uid), self.capacity()))
+            .flatten();
+        let Some(handle) = self.workers.get_mut(uid) else { return };
+        let Some((reason, message)) = &pending_resize else {
+            handle.desired = None;
+            handle.updates.send_replace(Update::new(Arc::new(pod)));
+            return;
+        };
+        if before.pending_resize.as_ref().is_none_or(|it| it.0 != *reason) {
+            self.shared.events.pod(&pod, Kind::Warning, &format!("Resize{reason}"), message);
+        }
+        let allocated = Arc::new(resize::with_resources_of(&pod, &before.pod));
+        handle.desired = Some(pod);
+        if allocated != before.pod || pending_resize != before.pending_resize {
+            handle.updates.send_replace(Update { pod: allocated, pending_resize, gone: false });
+        }
+    }
+
+    /// Admits the pending resizes that fit now, highest priority first.
+    fn retry_resizes(&mut self) {
+        let live = self
+            .workers
+            .iter_mut()
+            .filter(|(_, it)| it.desired.is_some() && !it.updates.borrow().gone);
+        let mut pending: Vec<_> =
+            live.filter_map(|(uid, it)| Some((uid.clone(), it.desired.take()?))).collect();
+        pending.sort_by_key(|(_, pod)| {
+            std::cmp::Reverse(pod.spec.as_ref().and_then(|it| it.priority))
+        });
+        for (uid, pod) in pending {
+            self.update(&uid, pod);
+        }
+    }
+
+    /// Starts and stops static pods to match their manifests.
+    fn sync_static_pods(&mut self) {
+        let Some(directory) = &self.shared.host.settings.static_pod_path else { return };
+        let pods = self.manifests.scan(directory, &self.shared.node.name);
+        let uids = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+        for uid in self.absent(&uids, true) {
+            self.gone(&uid, None);
+        }
+        for pod in pods {
+            // A changed pod starts once its predecessor has released its ports and files.
+            let is_taken = self.workers.values().any(|handle| {
+                let other = &handle.updates.borrow().pod;
+                is_static(other)
+                    && other.metadata.name == pod.metadata.name
+                    && other.metadata.namespace == pod.metadata.namespace
+            });
+            if !is_taken && !self.shared.host.is_shutting_down() {
+                self.start(pod.metadata.uid.clone().unwrap_or_default(), Update::new(pod), true);
+            }
+        }
+    }
+
+    /// Caps all pods at the node's allocatable memory and weights the QoS classes by their requests.
+    fn sync_qos_cgroups(&mut self) {
+        if self.shared.volumes.is_none() {
             return;
         }
-        self.start(uid, Update { pod: Arc::new(pod), gone: false }, !ended);
+        let burstable = self.active("").filter(|pod| resources::qos_class(pod) == "Burstable");
+        let cpu = burstable.fold(Amount::default(), |sum, pod| sum + Amount::of(&pod)).cpu;
+        if self.burstable_cpu.replace(cpu) == Some(cpu) {
+            return;
+        }
+        let (node, host) = (&self.shared.node, &self.shared.host);
+        // Above allocatable by the threshold, so that eviction can act before the OOM killer.
+        let memory = node.allocatable.1
+            + host.settings.threshold("memory.available", host.machine.memory_bytes) as i64;
+        for (class, cpu, memory_bytes) in [
+            ("", node.allocatable.0, Some(memory)),
+            ("burstable", cpu, None),
+            ("besteffort", 0, None),
+        ] {
+            let limits =
+                Limits { cpu_shares: resources::shares(cpu), memory_bytes, ..Limits::default() };
+            if let Err(error) = host.cgroups.apply(&format!("{}/{class}", node.cgroup), &limits) {
+                tracing::warn!(error, "cannot update a QoS cgroup");
+            }
+        }
     }
 
     fn gone(&mut self, uid: &str, pod: Option<Pod>) {
@@ -134,49 +251,48 @@ impl Dispatch {
         });
     }
 
-    fn start(&mut self, uid: String, update: Update, admitted: bool) {
+    fn start(&mut self, uid: String, update: Update, admitted: bool) -> &mut Handle {
         let (updates, receiver) = watch::channel(update);
         let poke = Arc::new(Notify::new());
         let worker = Worker::new(self.shared.clone(), uid.clone(), receiver, poke.clone());
         let task = kijabi_base::tasks::spawn_until("pod", self.shutdown.clone(), worker.run());
-        self.workers.insert(uid, Handle { updates, poke, task, admitted });
+        self.workers.remove(&uid);
+        self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
+    }
+
+    /// The pods that hold resources, except the one with this uid.
+    fn active(&self, except: &str) -> impl Iterator<Item = Arc<Pod>> {
+        let admitted = self
+            .workers
+            .iter()
+            .filter(move |(uid, it)| *uid != except && it.admitted && !it.task.is_finished());
+        // The scheduler stops counting a pod as soon as it is gone from the API.
+        let updates = admitted.map(|(_, handle)| handle.updates.borrow().clone());
+        updates.filter(|it| !it.gone && !has_ended(&it.pod)).map(|it| it.pod)
+    }
+
+    fn used(&self, except: &str) -> Amount {
+        self.active(except).fold(Amount::default(), |sum, pod| sum + Amount::of(&pod))
+    }
+
+    fn capacity(&self) -> Amount {
+        let (cpu, memory) = self.shared.node.allocatable;
+        Amount { pods: i64::from(self.shared.node.pods_max), cpu, memory }
     }
 
     /// Why the node does not take a pod.
-    fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
-        let mut used = Amount::default();
-        for handle in self.workers.values().filter(|it| it.admitted && !it.task.is_finished()) {
-            let update = handle.updates.borrow();
-            let phase = update.pod.status.as_ref().and_then(|it| it.phase.as_deref());
-            if !matches!(phase, Some("Succeeded" | "Failed")) {
-                used = used + Amount::of(&update.pod);
-            }
-        }
-        let node = &self.shared.node;
-        let (cpu, memory) = node.allocatable;
-        admit::refusal(pod, used, Amount { pods: i64::from(node.pods_max), cpu, memory })
-    }
-
-    /// Removes a pod that stood for a file of this node. There are no such files: another agent had
-    /// them here before, and what they started has to stay away.
-    fn remove_mirror(&self, pod: &Pod, uid: String) {
-        let shared = self.shared.clone();
-        let (namespace, name) = (pod.metadata.namespace.clone(), pod.metadata.name.clone());
-        let (namespace, name) = (namespace.unwrap_or_default(), name.unwrap_or_default());
-        let removed = async move {
-            match shared.source.delete_pod(&namespace, &name, &uid).await {
-                Ok(()) => tracing::info!(namespace, name, "removed an old node's mirror pod"),
-                // It is tried again at the next list.
-                Err(error) => tracing::debug!(%error, namespace, name, "a mirror pod stays"),
-            }
-        };
-        kijabi_base::tasks::spawn_until("mirror-pod", self.shutdown.clone(), removed);
+    fn refusal(&self, pod: &Pod) -> Option<Refusal> {
+        let others: Vec<_> = self.active("").collect();
+        admit::unfit(pod, &self.shared.host)
+            .or_else(|| admit::refusal(pod, self.used(""), self.capacity()))
+            .or_else(|| admit::port_conflict(pod, others.iter().map(Arc::as_ref)))
     }
 
     fn refuse(&self, pod: Pod, reason: &'static str, message: String) {
         let shared = self.shared.clone();
         shared.events.pod(&pod, Kind::Warning, reason, message.clone());
         let refused = async move {
+            let message = format!("Pod was rejected: {message}");
             let status = status::rejected(&pod, reason, &message, crate::time::now());
             let meta = &pod.metadata;
             let (ns, name) =
@@ -199,6 +315,8 @@ impl Dispatch {
             }
         };
         self.workers.retain(|_, handle| !handle.task.is_finished());
+        self.sync_static_pods();
+        self.sync_qos_cgroups();
         for (uid, handle) in &self.workers {
             if self.seen.get(uid) != listed.get(uid) {
                 handle.poke.notify_one();
@@ -241,5 +359,5 @@ fn orphan(uid: &str, record: &PodRecord) -> Update {
         uid: Some(uid.to_owned()),
         ..ObjectMeta::default()
     };
-    Update { pod: Arc::new(Pod { metadata, ..Pod::default() }), gone: true }
+    Update { pod: Arc::new(Pod { metadata, ..Pod::default() }), pending_resize: None, gone: true }
 }

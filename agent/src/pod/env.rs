@@ -170,7 +170,7 @@ fn secret<'a>(
 }
 
 /// Replaces `$(NAME)` by what `lookup` gives; `$$` is a dollar; anything else stays.
-pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -191,6 +191,22 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
         }
     }
     out + rest
+}
+
+/// Expands a `subPathExpr`, in which an unset or empty variable is an error.
+pub(super) fn expand_strictly(text: &str, env: &[(String, String)]) -> Result<String, String> {
+    let mut missing = BTreeSet::new();
+    let expanded = expand(text, |name| {
+        let found = env.iter().find(|(known, value)| known == name && !value.is_empty());
+        if found.is_none() {
+            missing.insert(name.to_owned());
+        }
+        found.map(|(_, value)| value.clone())
+    });
+    if missing.is_empty() {
+        return Ok(expanded);
+    }
+    Err(format!("missing value for {}", Vec::from_iter(missing).join(", ")))
 }
 
 /// The variables that tell where services are, as Kubernetes and Docker links name them.

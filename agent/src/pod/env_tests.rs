@@ -34,6 +34,7 @@ fn around() -> Around {
         pod_ips: vec!["172.16.0.2".to_owned()],
         host_ip: [10, 0, 0, 1].into(),
         allocatable: (1_000, 1),
+        storage_bytes: 1 << 30,
     }
 }
 

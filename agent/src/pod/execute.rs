@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use kube::ResourceExt as _;
 
-use super::env::{self, Objects};
-use super::fields::Around;
 use super::plan::{Step, app_containers, init_containers};
 use super::worker::Worker;
 use super::{Failure, PodError, Waiting, admit, ephemeral, files, image, spec};
 use crate::events::Kind;
-use crate::runtime::{Mount, Observed, RunState, SandboxSpec};
-use crate::volume::{Places, blocking, sub_path};
+use crate::runtime::{Observed, RunState, SandboxSpec};
 
 /// Wait after a sandbox or a container could not be made (the kubelet's pod back-off period).
 pub(super) const RETRY_MILLIS: i64 = 10_000;
@@ -29,7 +27,7 @@ pub(super) struct Outcome {
 }
 
 /// How long a pod's containers have to end when nothing else is asked for.
-pub(super) fn grace_of(pod: &Pod) -> Duration {
+pub(crate) fn grace_of(pod: &Pod) -> Duration {
     let seconds = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
     Duration::from_secs(seconds.unwrap_or(30).max(0) as u64)
 }
@@ -59,6 +57,7 @@ impl Worker {
                     removed.map_err(|error| PodError::new("RemoveSandboxError", error.to_string()))
                 }
                 Step::RemoveContainer { id } => {
+                    self.remove_log(pod, observed, id);
                     let removed = self.shared.runtime.remove_container(id).await;
                     removed
                         .map_err(|error| PodError::new("RemoveContainerError", error.to_string()))
@@ -83,6 +82,19 @@ impl Worker {
             outcome.changed = true;
         }
         outcome
+    }
+
+    /// Deletes the log files of one run, which would otherwise pile up in a crash loop.
+    fn remove_log(&self, pod: &Pod, observed: &Observed, id: &str) {
+        let run = observed.containers.iter().find(|it| it.id == id);
+        let (Some(volumes), Some(run)) = (&self.shared.volumes, run) else { return };
+        let folder =
+            volumes.log_folder(&pod.namespace().unwrap_or_default(), &pod.name_any(), &self.uid);
+        for entry in std::fs::read_dir(folder.join(&run.name)).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(&format!("{}.log", run.attempt)) {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
     }
 
     fn sandbox_spec(&self, pod: &Pod, attempt: u32) -> SandboxSpec {
@@ -112,18 +124,13 @@ impl Worker {
             std::fs::create_dir_all(&spec.log_dir)
                 .map_err(|error| PodError::new("CreatePodSandboxError", error.to_string()))?;
         }
-        let handler = match admit::unsupported(pod) {
-            Some(what) => Err(what),
-            None => self.runtime_handler(pod).await,
+        let made = async {
+            admit::unsupported(pod).map_or(Ok(()), Err)?;
+            spec.handler = self.runtime_handler(pod).await?;
+            spec.sharing.user_namespace = self.user_namespace(pod).await?;
+            self.shared.runtime.run_sandbox(&spec).await.map_err(|it| it.to_string())
         };
-        let made = match handler {
-            Err(why) => Err(why),
-            Ok(handler) => {
-                spec.handler = handler;
-                self.shared.runtime.run_sandbox(&spec).await.map_err(|it| it.to_string())
-            }
-        };
-        match made {
+        match made.await {
             Ok(_) => {
                 self.local.sandbox_retry_at = 0;
                 Ok(())
@@ -138,7 +145,7 @@ impl Worker {
     }
 
     /// What the pod's RuntimeClass names; empty without one.
-    async fn runtime_handler(&self, pod: &Pod) -> Result<String, String> {
+    pub(super) async fn runtime_handler(&self, pod: &Pod) -> Result<String, String> {
         let class = pod.spec.as_ref().and_then(|it| it.runtime_class_name.as_deref());
         let Some(class) = class.filter(|it| !it.is_empty()) else { return Ok(String::new()) };
         let failed = |why: &str| format!("failed to get runtime handler: {why}");
@@ -190,10 +197,13 @@ impl Worker {
         let Some(wanted) = containers.find(|it| it.name == name) else { return Ok(()) };
         let now = self.now();
         if let Some(ended) = after {
-            self.local.restarts.entry(name.to_owned()).or_default().tried(ended, now);
+            let backoff = self.local.restarts.entry(name.to_owned()).or_default();
+            backoff.tried(ended, now);
+            backoff.cap(self.shared.host.settings.crash_loop_back_off.max_container_restart_period);
         }
         let mut updates = self.updates.clone();
-        let image = image::ensure(&self.shared, pod, wanted, &mut self.local.pulls, now);
+        let image =
+            image::ensure_all(&self.shared, pod, wanted, &self.places, &mut self.local.pulls, now);
         let image = tokio::select! {
             image = image => image,
             // A pull can take minutes; a pod that is deleted meanwhile does not wait for it.
@@ -264,13 +274,7 @@ impl Worker {
             isolated.map_err(|error| PodError::new("CreateContainerError", error))?;
         }
         let around = self.shared.node.around(pod, observed);
-        let objects = self.objects(pod, wanted).await?;
-        let env = env::build(pod, wanted, &around, &objects)?;
-        let mounts = self.mounts(pod, wanted, attempt, &around, &env).await?;
-        let memory_total = self.shared.node.allocatable.1;
-        let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
-        let mut spec = spec::container(pod, wanted, prepared)?;
-        spec.cdi_devices = self.cdi_devices(pod, wanted)?;
+        let mut spec = self.container_spec(pod, wanted, attempt, &around, image).await?;
         if let Some(target) = ephemeral::target(pod, &wanted.name) {
             let found = observed.latest(target).filter(|it| it.state == RunState::Running);
             let missing = || {
@@ -279,7 +283,8 @@ impl Worker {
             };
             spec.processes_of.clone_from(&found.ok_or_else(missing)?.id);
         }
-        let sandbox_spec = self.sandbox_spec(pod, sandbox.attempt);
+        let mut sandbox_spec = self.sandbox_spec(pod, sandbox.attempt);
+        sandbox_spec.sharing = spec.sharing;
         if !sandbox_spec.log_dir.is_empty() {
             let folder = std::path::Path::new(&sandbox_spec.log_dir).join(&wanted.name);
             std::fs::create_dir_all(&folder)
@@ -290,6 +295,7 @@ impl Worker {
             .create_container(&sandbox.id, &spec, &sandbox_spec)
             .await
             .map_err(|error| PodError::new("CreateContainerError", error.text()))?;
+        self.local.actuated.insert(id.clone(), super::Actuated::of(pod, wanted));
         let event = |reason: &str, text: &str| {
             self.shared.events.container(pod, &wanted.name, Kind::Normal, reason, text);
         };
@@ -311,134 +317,5 @@ impl Worker {
         // Should this fail, the container runs on, and the next look finds it so.
         let _ = self.kill(pod, &id, &wanted.name, "FailedPostStartHook").await;
         Err(error)
-    }
-
-    /// The ConfigMaps, Secrets and services a container's environment refers to.
-    async fn objects(&self, pod: &Pod, wanted: &Wanted) -> Result<Objects, PodError> {
-        let mut objects = Objects::default();
-        // A simulated container runs nothing that would read its environment. References are
-        // resolved all the same: a missing ConfigMap holds the pod back as it does on a node.
-        if self.shared.volumes.is_some() {
-            objects.services = self.services(pod).await?;
-        }
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let (config_maps, secrets) = env::references(wanted);
-        let failed = |error: crate::api::ApiError| {
-            PodError::new("CreateContainerConfigError", error.to_string())
-        };
-        for name in config_maps {
-            let found = self.shared.source.config_map(namespace, &name).await.map_err(failed)?;
-            objects.config_maps.insert(name, found);
-        }
-        for name in secrets {
-            let found = self.shared.source.secret(namespace, &name).await.map_err(failed)?;
-            objects.secrets.insert(name, found);
-        }
-        Ok(objects)
-    }
-
-    async fn services(
-        &self,
-        pod: &Pod,
-    ) -> Result<Vec<std::sync::Arc<k8s_openapi::api::core::v1::Service>>, PodError> {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let failed = |error: crate::api::ApiError| {
-            PodError::new("CreateContainerConfigError", error.to_string())
-        };
-        let links = pod.spec.as_ref().and_then(|it| it.enable_service_links).unwrap_or(true);
-        // The API's own service is always announced; the others only if the pod wants links.
-        let mut services = self.shared.source.services("default").await.map_err(failed)?;
-        services.retain(|it| it.metadata.name.as_deref() == Some("kubernetes"));
-        if links {
-            let own = self.shared.source.services(namespace).await.map_err(failed)?;
-            if namespace == "default" {
-                services.clear();
-            }
-            services.extend(own);
-        }
-        services.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        Ok(services)
-    }
-
-    async fn mounts(
-        &self,
-        pod: &Pod,
-        wanted: &Wanted,
-        attempt: u32,
-        around: &Around,
-        env: &[(String, String)],
-    ) -> Result<Vec<Mount>, PodError> {
-        let Some(volumes) = &self.shared.volumes else { return Ok(Vec::new()) };
-        let failed = |message: String| PodError::new("CreateContainerConfigError", message);
-        let mut mounts = Vec::new();
-        for (index, mount) in wanted.volume_mounts.iter().flatten().enumerate() {
-            let host = self.mount_source(&wanted.name, index, mount, &self.places, env).await;
-            let host = host.map_err(failed)?;
-            mounts.push(Mount {
-                container: mount.mount_path.clone(),
-                host: host.display().to_string(),
-                readonly: mount.read_only.unwrap_or_default()
-                    || spec::is_read_only(pod, &mount.name),
-                propagation: spec::propagation(mount.mount_propagation.as_deref()),
-            });
-        }
-        let file = |name: String, content: &str, mode: u32| {
-            let written = volumes.write_file(&self.uid, &name, content, mode);
-            written.map(|path| path.display().to_string()).map_err(|it| failed(it.to_string()))
-        };
-        let mut own = |path: &str, host: String| {
-            if !mounts.iter().any(|mount| mount.container == path) {
-                let container = path.to_owned();
-                mounts.push(Mount { container, host, ..Mount::default() });
-            }
-        };
-        let host_network = pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
-        let hosts = if host_network {
-            files::host_network_hosts(
-                pod,
-                &std::fs::read_to_string("/etc/hosts").unwrap_or_default(),
-            )
-        } else {
-            files::hosts(pod, around.pod_ips.first().map(String::as_str), &self.shared.node)
-        };
-        own("/etc/hosts", file("etc-hosts".to_owned(), &hosts, 0o644)?);
-        let log = wanted.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
-        let message = format!("containers/{}/{attempt}", wanted.name);
-        own(log, file(message, "", 0o666)?);
-        Ok(mounts)
-    }
-
-    /// The path on the host behind one volume mount.
-    async fn mount_source(
-        &self,
-        container: &str,
-        index: usize,
-        mount: &VolumeMount,
-        places: &Places,
-        env: &[(String, String)],
-    ) -> Result<std::path::PathBuf, String> {
-        let place = places
-            .get(&mount.name)
-            .ok_or_else(|| format!("volume {:?} is not mounted", mount.name))?
-            .clone();
-        let expression = mount.sub_path_expr.as_deref().filter(|it| !it.is_empty());
-        let sub = match expression {
-            Some(expression) => Some(env::expand(expression, |name| {
-                env.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
-            })),
-            None => mount.sub_path.clone().filter(|it| !it.is_empty()),
-        };
-        let (Some(sub), Some(volumes)) = (sub, &self.shared.volumes) else { return Ok(place) };
-        let target = volumes
-            .pod_folder(&self.uid)
-            .join("volume-subpaths")
-            .join(&mount.name)
-            .join(container)
-            .join(index.to_string());
-        blocking(move || {
-            sub_path::bind(&place, &sub, &target)?;
-            Ok(target)
-        })
-        .await
     }
 }

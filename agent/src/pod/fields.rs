@@ -21,6 +21,8 @@ pub(crate) struct Around {
     pub(crate) host_ip: IpAddr,
     /// CPU in thousandths and bytes of memory, where a container has no limit.
     pub(crate) allocatable: (i64, i64),
+    /// The same for ephemeral storage.
+    pub(crate) storage_bytes: i64,
 }
 
 /// The text of a field.
@@ -90,17 +92,23 @@ pub(crate) fn resource(
         None => own.ok_or_else(|| "containerName is required".to_owned())?,
     };
     let divisor = selector.divisor.as_ref().filter(|it| it.0 != "0" && !it.0.is_empty());
-    let (cpu, memory) = (resources::cpu(container), resources::memory(container));
-    let divided = |amount: i64, by: i64| (amount + by - 1).div_euclid(by.max(1)).to_string();
-    let cpu_by = divisor.and_then(milli).unwrap_or(1_000);
-    let bytes_by = divisor.and_then(units).unwrap_or(1);
-    match selector.resource.as_str() {
-        "limits.cpu" => Ok(divided(cpu.1.unwrap_or(around.allocatable.0), cpu_by)),
-        "requests.cpu" => Ok(divided(cpu.0.unwrap_or(0), cpu_by)),
-        "limits.memory" => Ok(divided(memory.1.unwrap_or(around.allocatable.1), bytes_by)),
-        "requests.memory" => Ok(divided(memory.0.unwrap_or(0), bytes_by)),
-        other => Err(format!("unsupported container resource : {other}")),
-    }
+    let unsupported = || format!("unsupported container resource : {}", selector.resource);
+    let (side, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
+    let of_node = match name {
+        "cpu" => around.allocatable.0,
+        "memory" => around.allocatable.1,
+        "ephemeral-storage" => around.storage_bytes,
+        _ if name.starts_with("hugepages-") => 0,
+        _ => return Err(unsupported()),
+    };
+    let (request, limit) = resources::effective(pod, container, name);
+    let amount = if side == "limits" { limit.unwrap_or(of_node) } else { request.unwrap_or(0) };
+    let by = if name == "cpu" {
+        divisor.and_then(milli).unwrap_or(1_000)
+    } else {
+        divisor.and_then(units).unwrap_or(1)
+    };
+    Ok((amount.max(0) as u64).div_ceil(by.max(1) as u64).to_string())
 }
 
 #[cfg(test)]
@@ -119,6 +127,7 @@ mod tests {
         }))
         .unwrap();
         let around = Around {
+            storage_bytes: 1 << 30,
             pod_ips: vec!["172.16.0.2".to_owned()],
             host_ip: [10, 0, 0, 1].into(),
             allocatable: (4_000, 1 << 30),

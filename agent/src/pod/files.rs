@@ -163,6 +163,7 @@ mod tests {
             runtime_name: "containerd".to_owned(),
             pods_max: 110,
             allocatable: (1, 1),
+            storage_bytes: 1 << 30,
             cluster_dns: dns.iter().map(|ip| (*ip).into()).collect(),
             cluster_domain: "cluster.local".to_owned(),
             cgroup: "/k".to_owned(),

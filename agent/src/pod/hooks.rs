@@ -103,12 +103,8 @@ impl Shared {
         }
         if let Some(get) = &hook.http_get {
             let request = http::Request::new(get, wanted, ip)?;
-            let answer = http::get(&request, patience.min(HTTP_HOOK_MAX)).await?;
-            return if answer.status < 400 {
-                Ok(())
-            } else {
-                Err(format!("HTTP hook failed with statuscode: {}", answer.status))
-            };
+            // As in the kubelet, any response counts as delivery, whatever its status code.
+            return http::get(&request, patience.min(HTTP_HOOK_MAX)).await.map(drop);
         }
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0) as u64)).await;

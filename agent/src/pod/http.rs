@@ -2,8 +2,6 @@
 //!
 //! Must not know: what the answer means. A newcomer's trap: as in Kubernetes, HTTPS here checks no
 //! certificate: it asks whether the container answers, not who it is.
-// Differs from Kubernetes: redirects are not followed; an answer with code 3xx counts as success
-// as it is, so no probe can be led to another host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +14,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 
-use crate::limits::PROBE_BODY_BYTES;
+use crate::limits::{PROBE_BODY_BYTES, PROBE_REDIRECTS_MAX};
 
 /// What to ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +37,20 @@ impl Request {
             path: if path.starts_with('/') { path } else { format!("/{path}") },
             tls: get.scheme.as_deref() == Some("HTTPS"),
             headers: headers.map(|it| (it.name.clone(), it.value.clone())).collect(),
+        })
+    }
+
+    /// The request that a `Location` header leads to; `None` if that is on another host.
+    fn redirected(&self, location: &str) -> Option<Self> {
+        let scheme = if self.tls { "https" } else { "http" };
+        let base = url::Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path))
+            .ok()?;
+        let url = base.join(location).ok().filter(|it| it.host() == base.host())?;
+        Some(Self {
+            port: url.port_or_known_default()?,
+            path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
+            tls: url.scheme() == "https",
+            ..self.clone()
         })
     }
 }
@@ -66,11 +78,12 @@ pub(super) fn port(port: &IntOrString, wanted: &Wanted) -> Result<u16, String> {
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: String,
+    location: Option<String>,
 }
 
 /// Asks, and waits for the answer no longer than `patience`.
 pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer, String> {
-    match tokio::time::timeout(patience, exchange(request)).await {
+    match tokio::time::timeout(patience, follow(request.clone())).await {
         Ok(answer) => answer.map_err(|error| {
             let scheme = if request.tls { "https" } else { "http" };
             let Request { host, port, path, .. } = request;
@@ -81,6 +94,20 @@ pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer,
                 .to_owned())
         }
     }
+}
+
+/// Follows redirects on the same host. One that leads elsewhere is returned as the answer.
+async fn follow(mut request: Request) -> Result<Answer, String> {
+    for _ in 0..PROBE_REDIRECTS_MAX {
+        let answer = exchange(&request).await?;
+        let location =
+            answer.location.as_deref().filter(|_| matches!(answer.status, 301..=303 | 307 | 308));
+        match location.and_then(|it| request.redirected(it)) {
+            Some(next) => request = next,
+            None => return Ok(answer),
+        }
+    }
+    Err(format!("stopped after {PROBE_REDIRECTS_MAX} redirects"))
 }
 
 async fn exchange(request: &Request) -> Result<Answer, String> {
@@ -134,6 +161,8 @@ where
     let talk = async {
         let answer = sender.send_request(ask).await.map_err(|error| error.to_string())?;
         let status = answer.status().as_u16();
+        let location =
+            answer.headers().get("location").and_then(|it| it.to_str().ok()).map(str::to_owned);
         let mut body = answer.into_body();
         let mut bytes = Vec::new();
         while bytes.len() < PROBE_BODY_BYTES {
@@ -143,7 +172,7 @@ where
             }
         }
         bytes.truncate(PROBE_BODY_BYTES);
-        Ok(Answer { status, body: String::from_utf8_lossy(&bytes).into_owned() })
+        Ok(Answer { status, location, body: String::from_utf8_lossy(&bytes).into_owned() })
     };
     // The connection is driven here, so that nothing of it outlives the request.
     let mut connection = std::pin::pin!(connection);

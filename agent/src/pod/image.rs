@@ -15,6 +15,7 @@ use super::{Failure, PodError, Shared, Waiting};
 use crate::events::Kind;
 use crate::image::reference;
 use crate::runtime::{Auth, Image};
+use crate::volume::{Places, is_mounted};
 
 /// An image that is not there, and what to show until the next try.
 pub(super) struct Absent {
@@ -24,8 +25,39 @@ pub(super) struct Absent {
     pub(super) failure: Failure,
 }
 
+/// Mounts the image volumes that a container uses, then returns the container's own image.
+pub(super) async fn ensure_all(
+    shared: &Shared,
+    pod: &Pod,
+    wanted: &Wanted,
+    places: &Places,
+    pulls: &mut BTreeMap<String, Backoff>,
+    now: Millis,
+) -> Result<Image, Absent> {
+    for volume in pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default() {
+        let (Some(source), Some(place)) = (&volume.image, places.get(&volume.name)) else {
+            continue;
+        };
+        if !wanted.volume_mounts.iter().flatten().any(|it| it.name == volume.name)
+            || is_mounted(place)
+        {
+            continue;
+        }
+        let as_container = Wanted {
+            name: wanted.name.clone(),
+            image: source.reference.clone(),
+            image_pull_policy: source.pull_policy.clone(),
+            ..Wanted::default()
+        };
+        let image = ensure(shared, pod, &as_container, pulls, now).await?;
+        let mounted = shared.host.image_mounter.mount(&image.id, place).await;
+        mounted.map_err(|error| steady("ImageVolumeMountFailed", error, now))?;
+    }
+    ensure(shared, pod, wanted, pulls, now).await
+}
+
 /// The image in the store, pulled if the policy says so.
-pub(super) async fn ensure(
+async fn ensure(
     shared: &Shared,
     pod: &Pod,
     wanted: &Wanted,

@@ -10,27 +10,47 @@ use parking_lot::Mutex;
 
 /// Pods by uid.
 #[derive(Debug, Default)]
-pub struct Known(Mutex<BTreeMap<String, Arc<Pod>>>);
+pub struct Known {
+    pods: Mutex<BTreeMap<String, Arc<Pod>>>,
+    probes: Mutex<BTreeMap<String, ProbeCounts>>,
+}
+
+/// How often a pod's probes ran, by container name, probe type and success.
+type ProbeCounts = BTreeMap<(String, &'static str, bool), u64>;
 
 impl Known {
     /// Notes a pod's newest state.
     pub(super) fn note(&self, uid: &str, pod: Arc<Pod>) {
-        self.0.lock().insert(uid.to_owned(), pod);
+        self.pods.lock().insert(uid.to_owned(), pod);
     }
 
     /// Forgets a pod.
     pub(super) fn forget(&self, uid: &str) {
-        self.0.lock().remove(uid);
+        self.pods.lock().remove(uid);
+        self.probes.lock().remove(uid);
+    }
+
+    pub(super) fn count_probe(&self, uid: &str, container: &str, kind: &'static str, good: bool) {
+        let mut probes = self.probes.lock();
+        *probes
+            .entry(uid.to_owned())
+            .or_default()
+            .entry((container.to_owned(), kind, good))
+            .or_default() += 1;
+    }
+
+    pub(crate) fn probe_counts(&self, uid: &str) -> ProbeCounts {
+        self.probes.lock().get(uid).cloned().unwrap_or_default()
     }
 
     /// All pods.
     pub fn pods(&self) -> Vec<Arc<Pod>> {
-        self.0.lock().values().cloned().collect()
+        self.pods.lock().values().cloned().collect()
     }
 
     /// The newest pod of this name.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let pods = self.0.lock();
+        let pods = self.pods.lock();
         pods.values()
             .filter(|pod| {
                 pod.metadata.namespace.as_deref() == Some(namespace)

@@ -7,6 +7,8 @@
 
 mod admit;
 pub mod backoff;
+mod confinement;
+mod container;
 mod devices;
 mod dispatch;
 pub mod env;
@@ -22,6 +24,7 @@ mod known;
 pub mod plan;
 mod probe;
 mod report;
+mod resize;
 mod resources;
 mod spec;
 pub mod status;
@@ -36,12 +39,16 @@ use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
+pub(crate) use self::dispatch::run_gated;
+pub(crate) use self::execute::grace_of;
 use self::fields::Around;
 pub use self::known::Known;
+pub use self::resize::Actuated;
 pub(crate) use self::resources::cgroup;
 use crate::api::ObjectSource;
 use crate::events::Recorder;
 use crate::eviction::Orders;
+use crate::node::host::Host;
 use crate::policies::Isolation;
 use crate::runtime::{Observed, RunState, Runtime};
 use crate::stats::Stats;
@@ -79,8 +86,10 @@ pub struct ProbeState {
 }
 
 /// What a worker remembers of its pod beside what the API and the runtime know.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Local {
+    /// The resources in force, by container id.
+    pub actuated: BTreeMap<String, Actuated>,
     /// Restart back-offs, by container name.
     pub restarts: BTreeMap<String, Backoff>,
     /// Containers that could not be started, by name.
@@ -138,6 +147,8 @@ pub struct NodeContext {
     pub pods_max: u32,
     /// CPU in thousandths and bytes of memory, for resourceFieldRef without a limit.
     pub allocatable: (i64, i64),
+    /// Allocatable bytes of ephemeral storage, for the same purpose.
+    pub storage_bytes: i64,
     /// DNS servers of the cluster.
     pub cluster_dns: Vec<IpAddr>,
     /// DNS domain of the cluster.
@@ -155,7 +166,12 @@ impl NodeContext {
             Some(sandbox) => sandbox.ips.clone(),
             None => Vec::new(),
         };
-        Around { pod_ips, host_ip: self.ip, allocatable: self.allocatable }
+        Around {
+            pod_ips,
+            host_ip: self.ip,
+            allocatable: self.allocatable,
+            storage_bytes: self.storage_bytes,
+        }
     }
 }
 
@@ -169,6 +185,8 @@ pub struct Shared {
     pub events: Recorder,
     /// The node.
     pub node: NodeContext,
+    /// Its machine.
+    pub host: Arc<Host>,
     /// Pods' files; none on a simulated node.
     pub volumes: Option<Volumes>,
     /// How many images may be pulled at once.

@@ -151,6 +151,16 @@ pub fn app_containers(pod: &Pod) -> &[Wanted] {
     pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default()
 }
 
+/// The pod's containers, then its init containers.
+pub fn all_containers(pod: &Pod) -> impl Iterator<Item = &Wanted> {
+    app_containers(pod).iter().chain(init_containers(pod))
+}
+
+/// Whether the pod's phase is `Succeeded` or `Failed`.
+pub fn has_ended(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
 /// Whether a container whose run ended with this code is started again.
 pub fn runs_again(pod: &Pod, wanted: &Wanted, exit_code: i32) -> bool {
     let is_init = init_containers(pod).iter().any(|it| it.name == wanted.name);
@@ -305,6 +315,11 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
         RunState::Running => {
             if let Some(message) = reason_to_kill(view, wanted, latest) {
                 plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
+            } else if super::resize::needs_restart(view.pod, wanted, &latest.id, view.local) {
+                let message = format!("Container {name} resize requires restart");
+                plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
+                // In the same move: the restart policy does not apply to this exit.
+                start(view, wanted, latest.attempt + 1, None, plan);
             }
         }
         RunState::Exited => {

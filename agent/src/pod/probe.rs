@@ -16,7 +16,7 @@ use super::plan::{app_containers, init_containers, is_sidecar};
 use super::worker::Worker;
 use super::{Local, Shared, http};
 use crate::events::Kind as EventKind;
-use crate::runtime::{Observed, RunState, Runtime};
+use crate::runtime::{Observed, RunState};
 
 /// Findings waiting for the worker.
 const FINDINGS_MAX: usize = 64;
@@ -139,14 +139,15 @@ impl Probes {
                     _ => shared.node.ip.to_string(),
                 };
                 let prober = Prober {
-                    runtime: shared.runtime.clone(),
+                    shared: shared.clone(),
+                    pod: pod.clone(),
+
                     sender: self.sender.clone(),
                     container: run.id.clone(),
                     wanted: wanted.clone(),
                     kind,
                     probe: probe.clone(),
                     ip,
-                    simulated: shared.volumes.is_none(),
                 };
                 let age = shared_age(run.started_at);
                 self.tasks.insert(key, kijabi_base::tasks::spawn("probe", prober.run(age)));
@@ -167,6 +168,7 @@ impl Worker {
         if !std::mem::replace(&mut self.adopted, true) {
             self.local.adopt(pod, observed);
         }
+        self.local.probes.retain(|id, _| observed.containers.iter().any(|it| it.id == *id));
         self.probes.follow(&self.shared, pod, observed, &self.local, stopping);
     }
 
@@ -190,14 +192,15 @@ impl Worker {
 }
 
 struct Prober {
-    runtime: Arc<dyn Runtime>,
+    shared: Arc<Shared>,
+    pod: Pod,
+
     sender: mpsc::Sender<Finding>,
     container: String,
     wanted: Wanted,
     kind: Kind,
     probe: Probe,
     ip: String,
-    simulated: bool,
 }
 
 impl Prober {
@@ -223,6 +226,8 @@ impl Prober {
             let begun = kijabi_base::clock::now();
             let result = self.probe_once(timeout).await;
             let good = result.is_ok();
+            let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
+            self.shared.known.count_probe(uid, &self.wanted.name, self.kind.name(), good);
             run = if run.0 == good { (good, run.1 + 1) } else { (good, 1) };
             // A first failure of a readiness probe changes nothing: not ready is how it begins.
             let reached = run.1 >= wanted_runs(good) && verdict != Some(good);
@@ -252,17 +257,22 @@ impl Prober {
     /// One try. The error is what the event tells.
     async fn probe_once(&self, timeout: Duration) -> Result<(), String> {
         // Nothing listens behind a simulated container; its probes succeed as its containers run.
-        if self.simulated {
+        if self.shared.volumes.is_none() {
             return Ok(());
         }
         if let Some(exec) = &self.probe.exec {
-            let command = exec.command.clone().unwrap_or_default();
-            let exec = self.runtime.exec(&self.container, &command, timeout);
+            let literal = |name: &str| {
+                self.wanted.env.iter().flatten().rfind(|it| it.name == name)?.value.clone()
+            };
+            let command: Vec<_> =
+                exec.command.iter().flatten().map(|it| super::env::expand(it, literal)).collect();
+            let exec = self.shared.runtime.exec(&self.container, &command, timeout);
             let output = tokio::time::timeout(timeout, exec).await;
             let output = output
                 .map_err(|_| format!("command timed out: {command:?} timed out after {timeout:?}"))?
                 .map_err(|error| error.to_string())?;
-            let text = [output.stdout, output.stderr].concat();
+            let mut text = [output.stdout, output.stderr].concat();
+            text.truncate(crate::limits::PROBE_BODY_BYTES);
             return match output.code {
                 0 => Ok(()),
                 _ => Err(String::from_utf8_lossy(&text).into_owned()),
@@ -272,7 +282,22 @@ impl Prober {
             let request = http::Request::new(get, &self.wanted, &self.ip)?;
             let answer = http::get(&request, timeout).await?;
             return match answer.status {
-                200..400 => Ok(()),
+                200..300 => Ok(()),
+                300..400 => {
+                    let text = format!(
+                        "{} probe warning: Probe terminated redirects, Response body: {}",
+                        self.kind.name(),
+                        answer.body
+                    );
+                    self.shared.events.container(
+                        &self.pod,
+                        &self.wanted.name,
+                        EventKind::Warning,
+                        "ProbeWarning",
+                        text,
+                    );
+                    Ok(())
+                }
                 status => {
                     tracing::trace!(status, body = answer.body, "a probe failed");
                     Err(format!("HTTP probe failed with statuscode: {status}"))

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
-use super::Waiting;
 use super::plan::{View, app_containers, init_containers};
 use super::status::{self, Context};
 use super::worker::Worker;
+use super::{Waiting, resize};
 use crate::api::ApiError;
 use crate::limits::{TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES};
 use crate::runtime::{Observed, RunState};
@@ -20,8 +20,14 @@ use crate::server::logs;
 use crate::time;
 
 /// Conditions this agent writes; all others belong to somebody else.
-const OWN_CONDITIONS: [&str; 4] =
-    ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady"];
+const OWN_CONDITIONS: [&str; 6] = [
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    resize::PENDING,
+    resize::IN_PROGRESS,
+];
 
 impl Worker {
     /// Computes the status and sends it if it changed. False: the API did not take it.
@@ -57,12 +63,25 @@ impl Worker {
             now: time::now(),
             stopping,
         };
-        status::compute(view, context)
+        let mut status = status::compute(view, context);
+        if !stopping {
+            self.describe_resize(&known, &mut status);
+        }
+        status
     }
 
     /// Sends a status unless it is what was sent last.
     pub(super) async fn send(&mut self, pod: &Pod, status: PodStatus) -> bool {
-        if self.sent.as_ref() == Some(&status) {
+        if crate::static_pods::is_static(pod) {
+            // The status reaches the mirror pod from here.
+            self.sent = Some(status);
+            self.shared.known.note(&self.uid, self.shown(pod));
+            return true;
+        }
+        // The node lifecycle controller marks pods as not ready while it does not hear from the node.
+        let is_overwritten = version(pod) > self.sent_version
+            && pod.status.as_ref().is_some_and(status::is_ready) != status::is_ready(&status);
+        if self.sent.as_ref() == Some(&status) && !is_overwritten {
             return true;
         }
         let meta = &pod.metadata;
@@ -71,7 +90,8 @@ impl Worker {
         let known = with_sent(pod, self.sent.as_ref());
         let patch = patch(&self.uid, known.status.as_ref(), &status);
         match self.shared.source.patch_pod_status(ns, name, &patch).await {
-            Ok(_) => {
+            Ok(written) => {
+                self.sent_version = version(&written);
                 self.sent = Some(status);
                 self.shared.known.note(&self.uid, self.shown(pod));
                 true
@@ -122,6 +142,10 @@ impl Worker {
     }
 }
 
+fn version(pod: &Pod) -> Option<u64> {
+    pod.metadata.resource_version.as_ref()?.parse().ok()
+}
+
 fn read_start(path: &std::path::Path, bytes_max: usize) -> String {
     use std::io::Read as _;
 
@@ -159,7 +183,7 @@ fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
         .iter()
         .flatten()
         .filter(|it| OWN_CONDITIONS.contains(&it.type_.as_str()) || known(&it.type_).is_none());
-    let conditions: Vec<Value> = conditions
+    let mut conditions: Vec<Value> = conditions
         .map(|it| {
             let mut condition = json!(it);
             let known = known(&it.type_);
@@ -175,6 +199,11 @@ fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
             condition
         })
         .collect();
+    for kind in [resize::PENDING, resize::IN_PROGRESS] {
+        if known(kind).is_some() && !conditions.iter().any(|it| it["type"] == kind) {
+            conditions.push(json!({"$patch": "delete", "type": kind}));
+        }
+    }
     status["conditions"] = json!(conditions);
     if let Some(before) = before {
         // Lists merge by their key, so an address that is gone must be named.

@@ -5,96 +5,155 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::plan::{app_containers, init_containers};
-use crate::quantity::{milli, units};
+use super::plan::{all_containers, app_containers, init_containers, is_sidecar};
+use crate::cgroups::{CPU_PERIOD_MICROS, Limits};
+use crate::node::host::Host;
+use crate::quantity::{binary, milli, units};
 use crate::runtime::Resources;
 
-const CPU_PERIOD_MICROS: i64 = 100_000;
 /// Least quota the kernel takes: one millisecond a period.
 const CPU_QUOTA_MIN: i64 = 1_000;
 
-type Amounts = BTreeMap<String, Quantity>;
+/// The kernel's greatest quota.
+const CPU_QUOTA_MAX: i64 = (1 << 44) - 1;
 
-fn amounts(wanted: &Wanted) -> (Option<&Amounts>, Option<&Amounts>) {
-    let resources = wanted.resources.as_ref();
-    (resources.and_then(|it| it.requests.as_ref()), resources.and_then(|it| it.limits.as_ref()))
+/// A request and a limit: millicores for `cpu`, otherwise bytes.
+type Bounds = (Option<i64>, Option<i64>);
+
+fn amount(list: Option<&BTreeMap<String, Quantity>>, name: &str) -> Option<i64> {
+    list?.get(name).and_then(if name == "cpu" { milli } else { units })
 }
 
-/// CPU in thousandths: (request, limit).
-pub(crate) fn cpu(wanted: &Wanted) -> (Option<i64>, Option<i64>) {
-    let (requests, limits) = amounts(wanted);
-    let limit = limits.and_then(|it| it.get("cpu")).and_then(milli);
-    (requests.and_then(|it| it.get("cpu")).and_then(milli).or(limit), limit)
+fn bounds(resources: Option<&ResourceRequirements>, name: &str) -> Bounds {
+    let limit = amount(resources.and_then(|it| it.limits.as_ref()), name).filter(|it| *it > 0);
+    (amount(resources.and_then(|it| it.requests.as_ref()), name).or(limit), limit)
 }
 
-/// Bytes of memory: (request, limit).
-pub(crate) fn memory(wanted: &Wanted) -> (Option<i64>, Option<i64>) {
-    let (requests, limits) = amounts(wanted);
-    let limit = limits.and_then(|it| it.get("memory")).and_then(units);
-    (requests.and_then(|it| it.get("memory")).and_then(units).or(limit), limit)
+/// The pod-level resources (KEP-2837).
+pub(super) fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
+    pod.spec.as_ref()?.resources.as_ref()
+}
+
+/// A container's request and limit. Without a limit of its own it has the pod-level one.
+pub(super) fn effective(pod: &Pod, wanted: &Wanted, name: &str) -> Bounds {
+    let (request, limit) = bounds(wanted.resources.as_ref(), name);
+    (request, limit.or(bounds(pod_level(pod), name).1))
+}
+
+fn overhead_of(pod: &Pod, name: &str) -> i64 {
+    amount(pod.spec.as_ref().and_then(|it| it.overhead.as_ref()), name).unwrap_or(0)
+}
+
+/// The greatest sum over containers that run at the same time; `None` if any has no amount.
+fn peak(pod: &Pod, of: impl Fn(&Wanted) -> Option<i64>) -> Option<i64> {
+    // Init containers run one after the other, each beside the sidecars before it.
+    let (mut running, mut peak) = (0_i64, 0);
+    for it in init_containers(pod) {
+        let with = running.saturating_add(of(it)?);
+        if is_sidecar(it) {
+            running = with;
+        }
+        peak = peak.max(with);
+    }
+    for it in app_containers(pod) {
+        running = running.saturating_add(of(it)?);
+    }
+    Some(peak.max(running))
+}
+
+/// What the pod requests as a whole, overhead included.
+pub(super) fn pod_request(pod: &Pod, name: &str) -> i64 {
+    let summed = || peak(pod, |it| bounds(it.resources.as_ref(), name).0.or(Some(0)));
+    bounds(pod_level(pod), name)
+        .0
+        .or_else(summed)
+        .unwrap_or(0)
+        .saturating_add(overhead_of(pod, name))
+}
+
+fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
+    let summed = || peak(pod, |it| bounds(it.resources.as_ref(), name).1);
+    Some(bounds(pod_level(pod), name).1.or_else(summed)?.saturating_add(overhead_of(pod, name)))
+}
+
+/// CPU shares for a request in millicores.
+pub(super) fn shares(millicores: i64) -> i64 {
+    (millicores.saturating_mul(1_024) / 1_000).clamp(2, 262_144)
+}
+
+fn quota(millicores: i64) -> i64 {
+    millicores.saturating_mul(CPU_PERIOD_MICROS / 1_000).clamp(CPU_QUOTA_MIN, CPU_QUOTA_MAX)
+}
+
+/// A limit for each page size that the machine has pages of. `of` gets the resource's name.
+pub(super) fn huge_pages(host: &Host, of: impl Fn(&str) -> i64) -> BTreeMap<String, i64> {
+    let pools = host.machine.huge_pages.iter().filter(|(_, bytes)| **bytes > 0);
+    let sizes = pools.map(|(size, _)| binary(*size as i64));
+    sizes.map(|size| (size.replace('i', "B"), of(&format!("hugepages-{size}")))).collect()
+}
+
+/// The limits of the pod cgroup.
+pub(super) fn pod_limits(pod: &Pod, host: &Host) -> Limits {
+    Limits {
+        cpu_shares: shares(pod_request(pod, "cpu")),
+        cpu_quota: pod_limit(pod, "cpu").map(quota),
+        memory_bytes: pod_limit(pod, "memory"),
+        pids: host.settings.pod_pids_limit.filter(|it| *it > 0),
+        huge_pages: huge_pages(host, |name| pod_request(pod, name)),
+    }
 }
 
 /// The kernel's limits for a container. `memory_total` is the node's.
 pub(crate) fn limits(pod: &Pod, wanted: &Wanted, memory_total: i64) -> Resources {
-    let (cpu_request, cpu_limit) = cpu(wanted);
-    let (memory_request, memory_limit) = memory(wanted);
-    let quota = cpu_limit
-        .filter(|milli| *milli > 0)
-        .map_or(0, |milli| (milli * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MIN));
+    let (cpu_request, cpu_limit) = effective(pod, wanted, "cpu");
+    let (memory_request, memory_limit) = effective(pod, wanted, "memory");
     Resources {
-        cpu_shares: (cpu_request.unwrap_or(0) * 1_024 / 1_000).clamp(2, 262_144),
-        cpu_quota: quota,
+        cpu_shares: shares(cpu_request.or(cpu_limit).unwrap_or(0)),
+        cpu_quota: cpu_limit.map_or(0, quota),
         cpu_period: CPU_PERIOD_MICROS,
         memory_bytes: memory_limit.unwrap_or(0),
-        oom_score_adj: oom_score_adj(qos_class(pod), memory_request.unwrap_or(0), memory_total),
+        oom_score_adj: oom_score_adj(pod, memory_request.unwrap_or(0), memory_total),
     }
 }
 
-/// What the pod's runtime needs for itself: (CPU in thousandths, bytes of memory).
-pub(crate) fn overhead_amounts(pod: &Pod) -> (i64, i64) {
-    let overhead = pod.spec.as_ref().and_then(|it| it.overhead.as_ref());
-    let of = |name: &str| overhead.and_then(|it| it.get(name));
-    (of("cpu").and_then(milli).unwrap_or(0), of("memory").and_then(units).unwrap_or(0))
-}
-
-/// The same as the kernel's limits, if there is any.
+/// The overhead of the pod's RuntimeClass as the kernel's limits, if there is any.
 pub(crate) fn overhead(pod: &Pod) -> Option<Resources> {
-    let (cpu, memory_bytes) = overhead_amounts(pod);
-    let quota = (cpu * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MIN);
+    let (cpu, memory_bytes) = (overhead_of(pod, "cpu"), overhead_of(pod, "memory"));
     (cpu > 0 || memory_bytes > 0).then(|| Resources {
-        cpu_shares: (cpu * 1_024 / 1_000).clamp(2, 262_144),
-        cpu_quota: if cpu > 0 { quota } else { 0 },
+        cpu_shares: shares(cpu),
+        cpu_quota: if cpu > 0 { quota(cpu) } else { 0 },
         cpu_period: CPU_PERIOD_MICROS,
         memory_bytes,
         oom_score_adj: 0,
     })
 }
 
-/// Kubernetes' scale: guaranteed pods go last, those without requests first.
-fn oom_score_adj(class: &str, request: i64, total: i64) -> i64 {
-    match class {
-        "Guaranteed" => -997,
-        "BestEffort" => 1_000,
-        _ => (1_000 - 1_000 * request / total.max(1)).clamp(3, 999),
+/// Kubernetes' scale: guaranteed and node-critical pods go last, those without requests first.
+fn oom_score_adj(pod: &Pod, request: i64, total: i64) -> i64 {
+    let priority = pod.spec.as_ref().and_then(|it| it.priority_class_name.as_deref());
+    match (qos_class(pod), priority) {
+        ("Guaranteed", _) | (_, Some("system-node-critical")) => -997,
+        ("BestEffort", _) => 1_000,
+        _ => (1_000 - request.saturating_mul(1_000) / total.max(1)).clamp(3, 999),
     }
 }
 
 /// `Guaranteed`, `Burstable` or `BestEffort`.
 pub(crate) fn qos_class(pod: &Pod) -> &'static str {
-    let containers = || app_containers(pod).iter().chain(init_containers(pod));
-    let none = containers().all(|it| {
-        let ((cpu, _), (memory, _)) = (cpu(it), memory(it));
-        cpu.unwrap_or(0) == 0 && memory.unwrap_or(0) == 0
-    });
-    let equal = |(request, limit): (Option<i64>, Option<i64>)| {
-        limit.is_some_and(|limit| limit > 0 && request == Some(limit))
+    let both = |resources: Option<&ResourceRequirements>| {
+        [bounds(resources, "cpu"), bounds(resources, "memory")]
     };
-    if none {
+    let is_unset = |(request, limit): &Bounds| request.unwrap_or(0) == 0 && limit.is_none();
+    let mut all = both(pod_level(pod)).to_vec();
+    if all.iter().all(is_unset) {
+        all = all_containers(pod).flat_map(|it| both(it.resources.as_ref())).collect();
+    }
+    if all.iter().all(is_unset) {
         "BestEffort"
-    } else if containers().all(|it| equal(cpu(it)) && equal(memory(it))) {
+    } else if all.iter().all(|(request, limit)| limit.is_some() && request == limit) {
         "Guaranteed"
     } else {
         "Burstable"
@@ -122,6 +181,13 @@ mod tests {
             "spec": {"containers": [{"name": "web", "resources": resources}]},
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn absurd_amounts_do_not_overflow() {
+        let pod = pod(&json!({"requests": {"cpu": "1"}, "limits": {"cpu": "9P", "memory": "7Ei"}}));
+        assert_eq!(limits(&pod, &app_containers(&pod)[0], 1 << 30).oom_score_adj, 3);
+        assert_eq!(pod_limits(&pod, &Host::default()).cpu_quota, Some(CPU_QUOTA_MAX));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::env::expand;
 use super::plan::{HASH, app_containers, hash_of, init_containers};
 use super::{NodeContext, PodError, files, resources};
 use crate::runtime::{
-    ContainerSpec, Dns, Image, Mount, PortMapping, Propagation, SandboxSpec, Seccomp, Security,
+    ContainerSpec, Dns, Image, Mount, PortMapping, Profile, Propagation, SandboxSpec, Security,
     Sharing, label,
 };
 use crate::volume::claim;
@@ -37,6 +37,7 @@ pub(super) fn is_read_only(pod: &Pod, volume: &str) -> bool {
     let volumes = pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter(|it| it.name == volume).any(|it| {
         it.config_map.is_some()
+            || it.image.is_some()
             || it.secret.is_some()
             || it.projected.is_some()
             || it.downward_api.is_some()
@@ -83,7 +84,7 @@ pub(super) fn sandbox(
             .and_then(|it| it.sysctls.as_ref())
             .into_iter()
             .flatten()
-            .map(|it| (it.name.clone(), it.value.clone()))
+            .map(|it| (sysctl_name(&it.name), it.value.clone()))
             .collect(),
         privileged: app_containers(pod).iter().chain(init_containers(pod)).any(|it| {
             it.security_context.as_ref().and_then(|it| it.privileged).unwrap_or_default()
@@ -94,6 +95,14 @@ pub(super) fn sandbox(
     }
 }
 
+/// The dotted form of a sysctl that may be written with slashes, as in sysctl.d(5).
+pub(super) fn sysctl_name(name: &str) -> String {
+    if name.chars().find(|it| matches!(it, '.' | '/')) != Some('/') {
+        return name.to_owned();
+    }
+    name.split('/').map(|part| part.replace('.', "/")).collect::<Vec<_>>().join(".")
+}
+
 fn sharing(pod: &Pod) -> Sharing {
     let spec = pod.spec.as_ref();
     let on = |value: Option<Option<bool>>| value.flatten().unwrap_or_default();
@@ -102,10 +111,11 @@ fn sharing(pod: &Pod) -> Sharing {
         host_pid: on(spec.map(|it| it.host_pid)),
         host_ipc: on(spec.map(|it| it.host_ipc)),
         pod_pid: on(spec.map(|it| it.share_process_namespace)),
+        user_namespace: None,
     }
 }
 
-fn ports(pod: &Pod) -> Vec<PortMapping> {
+pub(super) fn ports(pod: &Pod) -> Vec<PortMapping> {
     let containers = app_containers(pod).iter().chain(init_containers(pod));
     containers
         .flat_map(|it| it.ports.iter().flatten())
@@ -165,16 +175,16 @@ pub(super) fn container(
         resources: resources::limits(pod, wanted, prepared.memory_total),
         security: security(pod, wanted, prepared.image)?,
         sharing: sharing(pod),
-        processes_of: String::new(),
+
         env: prepared.env,
         mounts: prepared.mounts,
         labels: all_labels,
         annotations: [(HASH.to_owned(), hash_of(wanted))].into(),
         log_path: format!("{}/{}.log", wanted.name, prepared.attempt),
         stdin: wanted.stdin.unwrap_or_default(),
-        cdi_devices: Vec::new(),
         stdin_once: wanted.stdin_once.unwrap_or_default(),
         tty: wanted.tty.unwrap_or_default(),
+        ..ContainerSpec::default()
     })
 }
 
@@ -208,17 +218,25 @@ fn security(pod: &Pod, wanted: &Wanted, image: &Image) -> Result<Security, PodEr
         readonly_rootfs: own.read_only_root_filesystem.unwrap_or_default(),
         no_new_privs: own.allow_privilege_escalation == Some(false),
         seccomp: seccomp(own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref())),
+        apparmor: super::confinement::apparmor(pod, wanted),
+        selinux: own
+            .se_linux_options
+            .as_ref()
+            .or(of_pod.se_linux_options.as_ref())
+            .cloned()
+            .map(|it| [it.user, it.role, it.type_, it.level].map(Option::unwrap_or_default)),
+        strict_groups: of_pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
     })
 }
 
-fn seccomp(profile: Option<&SeccompProfile>) -> Seccomp {
+fn seccomp(profile: Option<&SeccompProfile>) -> Profile {
     match profile.map(|it| it.type_.as_str()) {
-        Some("RuntimeDefault") => Seccomp::RuntimeDefault,
-        Some("Localhost") => Seccomp::Localhost(
+        Some("RuntimeDefault") => Profile::RuntimeDefault,
+        Some("Localhost") => Profile::Localhost(
             profile.and_then(|it| it.localhost_profile.clone()).unwrap_or_default(),
         ),
-        _ => Seccomp::Unconfined,
+        _ => Profile::Unconfined,
     }
 }
 

@@ -78,6 +78,11 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
     }
 }
 
+/// Whether the `Ready` condition is true.
+pub fn is_ready(status: &PodStatus) -> bool {
+    status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
 /// The status of a pod that this node does not take.
 pub fn rejected(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
@@ -103,7 +108,16 @@ fn statuses(
         .iter()
         .map(|wanted| {
             let before = before.into_iter().flatten().find(|it| it.name == wanted.name);
-            container(view, context, wanted, before)
+            let mut status = container(view, context, wanted, before);
+            let running =
+                view.observed.latest(&wanted.name).filter(|it| it.state == RunState::Running);
+            super::resize::describe(
+                &mut status,
+                wanted,
+                running.map(|it| it.id.as_str()),
+                view.local,
+            );
+            status
         })
         .collect()
 }
@@ -121,6 +135,10 @@ fn container(
         .skip(1)
         .find(|it| it.state == RunState::Exited)
         .map(|it| terminated(it, context));
+    // The run before the latest is removed as soon as the latest has exited.
+    let is_same_run =
+        |it: &&ContainerStatus| latest.is_some_and(|run| run.attempt as i32 == it.restart_count);
+    let earlier = earlier.or_else(|| before.filter(is_same_run)?.last_state.clone());
     let mut status = ContainerStatus {
         name: wanted.name.clone(),
         image: wanted.image.clone().unwrap_or_default(),

@@ -76,13 +76,13 @@ impl Worker {
         });
         let mut hurried = pod.clone();
         hurried.metadata.deletion_grace_period_seconds = Some(order.grace.as_secs() as i64);
-        let ending = Ending { reason: "Evicted", message: &order.message, condition };
+        let ending = Ending { reason: order.reason, message: &order.message, condition };
         self.end_early(&hurried, ending).await
     }
 
     /// Stops a pod and reports that it failed.
     async fn end_early(&mut self, pod: &Pod, ending: Ending<'_>) -> Duration {
-        let update = Update { pod: Arc::new(pod.clone()), gone: false };
+        let update = Update::new(Arc::new(pod.clone()));
         if !matches!(self.stop_all(&update).await, Ok(true)) {
             return RETRY;
         }

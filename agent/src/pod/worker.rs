@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kijabi_base::clock::Instant;
 use tokio::sync::{Notify, watch};
 
+use super::admit::Refusal;
 use super::backoff::{Millis, go_duration};
 use super::plan::{self, Plan, Step, View};
 use super::probe::Probes;
@@ -27,19 +28,27 @@ const REFRESH_EVERY: Duration = Duration::from_secs(60);
 const MOUNT_RETRY_MAX: Duration = Duration::from_secs(122);
 /// Wait after something failed: long enough to show why, before the back-off shows itself.
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
+/// Wait before a failed resize is tried again.
+const RESIZE_RETRY: Duration = Duration::from_secs(10);
 /// Moves in one go; more means that plan and runtime disagree.
 const MOVES_MAX: usize = 50;
 
 /// The newest known state of a pod in the API.
 #[derive(Clone, Debug)]
 pub(super) struct Update {
-    /// The pod.
+    /// The pod, with the resources that the node has allocated to it.
     pub(super) pod: Arc<Pod>,
+    /// Why those are not the resources that its spec in the API asks for.
+    pub(super) pending_resize: Option<Refusal>,
     /// It is no longer in the API.
     pub(super) gone: bool,
 }
 
 impl Update {
+    pub(super) fn new(pod: Arc<Pod>) -> Self {
+        Self { pod, pending_resize: None, gone: false }
+    }
+
     /// Whether the pod is to be stopped.
     pub(super) fn stops(&self) -> bool {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
@@ -74,6 +83,10 @@ pub(super) struct Worker {
     pub(super) messages: BTreeMap<String, String>,
     /// The status as it was last sent.
     pub(super) sent: Option<PodStatus>,
+    /// The resource version of that write.
+    pub(super) sent_version: Option<u64>,
+    pub(super) resize: super::resize::Progress,
+    pub(super) pending_resize: Option<Refusal>,
     pub(super) probes: Probes,
     /// What an earlier agent had found out has been taken over.
     pub(super) adopted: bool,
@@ -104,6 +117,9 @@ impl Worker {
             places: Places::new(),
             messages: BTreeMap::new(),
             sent: None,
+            sent_version: None,
+            resize: super::resize::Progress::default(),
+            pending_resize: None,
             probes: Probes::default(),
             adopted: false,
             held: BTreeSet::new(),
@@ -124,8 +140,15 @@ impl Worker {
                 self.shared.orders.forget(&self.uid);
                 return self.shared.known.forget(&self.uid);
             }
-            self.shared.known.note(&self.uid, self.shown(&update.pod));
-            let wait = self.sync(&update.pod).await;
+            let shown = self.shown(&update.pod);
+            self.shared.known.note(&self.uid, shown.clone());
+            self.pending_resize.clone_from(&update.pending_resize);
+            // No API object carries the status of a static pod.
+            let pod = if crate::static_pods::is_static(&shown) { &shown } else { &update.pod };
+            let mut wait = self.sync(pod).await;
+            if self.resize.error.is_some() {
+                wait = wait.min(RESIZE_RETRY);
+            }
             tokio::select! {
                 changed = self.updates.changed() => {
                     if changed.is_err() {
@@ -157,8 +180,7 @@ impl Worker {
                     return AFTER_FAILURE;
                 }
             };
-            let ended = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-            if matches!(ended, Some("Succeeded" | "Failed")) {
+            if plan::has_ended(pod) {
                 self.probes.stop();
                 return self.stay_ended(pod, &observed).await;
             }
@@ -172,6 +194,7 @@ impl Worker {
                 tracing::trace!(pod = %self.uid, ?left, "the pod has a deadline");
             }
             self.follow_probes(pod, &observed, false);
+            self.actuate(pod, &observed).await;
             let plan =
                 plan::plan(View { pod, observed: &observed, local: &self.local, now: self.now() });
             self.announce_held(pod, &plan);

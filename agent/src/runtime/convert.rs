@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use k8s_cri::v1;
 
 use super::{
-    Auth, Container, ContainerSpec, Dns, Health, Image, Mount, PodRecord, Propagation, Resources,
-    RunState, Sandbox, SandboxSpec, Seccomp, Security, Sharing, label,
+    Auth, Container, ContainerSpec, Device, Dns, Features, HandlerFeatures, Health, Image, Mount,
+    PodRecord, Profile, Propagation, Resources, RunState, Sandbox, SandboxSpec, Security, Sharing,
+    USER_NAMESPACE_IDS, label,
 };
 use crate::stats::disk::DiskUse;
 
@@ -25,6 +26,23 @@ pub(super) fn health(status: &v1::RuntimeStatus) -> Health {
         }
     };
     Health { runtime: problem("RuntimeReady"), network: problem("NetworkReady") }
+}
+
+pub(super) fn features(status: v1::StatusResponse) -> Features {
+    let handlers = status.runtime_handlers.into_iter().map(|handler| {
+        let it = handler.features.unwrap_or_default();
+        (
+            handler.name,
+            HandlerFeatures {
+                user_namespaces: it.user_namespaces,
+                recursive_read_only: it.recursive_read_only_mounts,
+            },
+        )
+    });
+    Features {
+        handlers: handlers.collect(),
+        strict_groups: status.features.is_some_and(|it| it.supplemental_groups_policy),
+    }
 }
 
 pub(super) fn records(
@@ -185,7 +203,7 @@ pub(super) fn sandbox_config(spec: &SandboxSpec) -> v1::PodSandboxConfig {
                 run_as_group: spec.run_as_group.map(int),
                 supplemental_groups: spec.groups.clone(),
                 privileged: spec.privileged,
-                seccomp: Some(seccomp(&Seccomp::RuntimeDefault)),
+                seccomp: Some(profile(&Profile::RuntimeDefault)),
                 ..Default::default()
             }),
             sysctls: spec.sysctls.clone().into_iter().collect(),
@@ -197,6 +215,10 @@ pub(super) fn sandbox_config(spec: &SandboxSpec) -> v1::PodSandboxConfig {
 }
 
 pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
+    let huge_pages = spec
+        .huge_pages
+        .iter()
+        .map(|(size, bytes)| v1::HugepageLimit { page_size: size.clone(), limit: *bytes as u64 });
     v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
         image: Some(v1::ImageSpec {
@@ -212,7 +234,9 @@ pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
             .iter()
             .map(|(key, value)| v1::KeyValue { key: key.clone(), value: value.clone() })
             .collect(),
-        mounts: spec.mounts.iter().map(mount).collect(),
+        mounts: spec.mounts.iter().map(|it| mount(it, spec.sharing)).collect(),
+        devices: spec.devices.iter().map(device).collect(),
+
         labels: spec.labels.clone().into_iter().collect(),
         annotations: spec.annotations.clone().into_iter().collect(),
         log_path: spec.log_path.clone(),
@@ -221,7 +245,10 @@ pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
         stdin_once: spec.stdin_once,
         tty: spec.tty,
         linux: Some(v1::LinuxContainerConfig {
-            resources: Some(resources(&spec.resources)),
+            resources: Some(v1::LinuxContainerResources {
+                hugepage_limits: huge_pages.collect(),
+                ..resources(&spec.resources)
+            }),
             security_context: Some(security_of(spec)),
         }),
         ..Default::default()
@@ -256,15 +283,36 @@ fn namespaces(sharing: Sharing) -> v1::NamespaceOption {
         network: or_node(sharing.host_network, v1::NamespaceMode::Pod),
         pid: or_node(sharing.host_pid, pid),
         ipc: or_node(sharing.host_ipc, v1::NamespaceMode::Pod),
+        userns_options: sharing.user_namespace.map(|_| v1::UserNamespace {
+            mode: v1::NamespaceMode::Pod as i32,
+            uids: id_mappings(sharing),
+            gids: id_mappings(sharing),
+        }),
         ..Default::default()
     }
 }
 
-fn mount(mount: &Mount) -> v1::Mount {
+fn id_mappings(sharing: Sharing) -> Vec<v1::IdMapping> {
+    let mapping = |host_id| v1::IdMapping { host_id, container_id: 0, length: USER_NAMESPACE_IDS };
+    sharing.user_namespace.map(mapping).into_iter().collect()
+}
+
+fn device(device: &Device) -> v1::Device {
+    v1::Device {
+        container_path: device.container.clone(),
+        host_path: device.host.clone(),
+        permissions: device.permissions.clone(),
+    }
+}
+
+fn mount(mount: &Mount, sharing: Sharing) -> v1::Mount {
     v1::Mount {
         container_path: mount.container.clone(),
         host_path: mount.host.clone(),
         readonly: mount.readonly,
+        recursive_read_only: mount.recursive_read_only,
+        uid_mappings: id_mappings(sharing),
+        gid_mappings: id_mappings(sharing),
         propagation: match mount.propagation {
             Propagation::Private => v1::MountPropagation::PropagationPrivate,
             Propagation::HostToContainer => v1::MountPropagation::PropagationHostToContainer,
@@ -274,7 +322,7 @@ fn mount(mount: &Mount) -> v1::Mount {
     }
 }
 
-fn resources(it: &Resources) -> v1::LinuxContainerResources {
+pub(super) fn resources(it: &Resources) -> v1::LinuxContainerResources {
     v1::LinuxContainerResources {
         cpu_period: it.cpu_period,
         cpu_quota: it.cpu_quota,
@@ -323,18 +371,30 @@ fn security(it: &Security, sharing: Sharing) -> v1::LinuxContainerSecurityContex
         no_new_privs: it.no_new_privs,
         masked_paths: paths(&MASKED),
         readonly_paths: paths(&READ_ONLY),
-        seccomp: Some(seccomp(&it.seccomp)),
+        seccomp: Some(profile(&it.seccomp)),
+        apparmor: it.apparmor.as_ref().map(profile),
+        selinux_options: it.selinux.clone().map(|[user, role, r#type, level]| v1::SeLinuxOption {
+            user,
+            role,
+            r#type,
+            level,
+        }),
+        supplemental_groups_policy: if it.strict_groups {
+            v1::SupplementalGroupsPolicy::Strict
+        } else {
+            v1::SupplementalGroupsPolicy::Merge
+        } as i32,
         ..Default::default()
     }
 }
 
-fn seccomp(it: &Seccomp) -> v1::SecurityProfile {
+fn profile(it: &Profile) -> v1::SecurityProfile {
     use v1::security_profile::ProfileType;
 
     let (kind, file) = match it {
-        Seccomp::Unconfined => (ProfileType::Unconfined, String::new()),
-        Seccomp::RuntimeDefault => (ProfileType::RuntimeDefault, String::new()),
-        Seccomp::Localhost(file) => (ProfileType::Localhost, file.clone()),
+        Profile::Unconfined => (ProfileType::Unconfined, String::new()),
+        Profile::RuntimeDefault => (ProfileType::RuntimeDefault, String::new()),
+        Profile::Localhost(file) => (ProfileType::Localhost, file.clone()),
     };
     v1::SecurityProfile { profile_type: kind as i32, localhost_ref: file }
 }

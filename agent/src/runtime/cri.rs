@@ -15,8 +15,8 @@ use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{
-    Auth, ContainerSpec, ExecOutput, Health, Image, Observed, PodRecord, Result, Runtime,
-    RuntimeError, SandboxSpec, Version, convert, label, stream,
+    Auth, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord, Resources,
+    Result, Runtime, RuntimeError, SandboxSpec, Version, convert, label, stream,
 };
 use crate::limits::{PULL_MAX, RUNTIME_CALL_MAX};
 use crate::stats::disk::DiskUse;
@@ -140,6 +140,13 @@ impl Runtime for Cri {
         Ok(convert::health(&answer.status.unwrap_or_default()))
     }
 
+    async fn features(&self) -> Result<Features> {
+        let mut client = self.runtime.clone();
+        call(RUNTIME_CALL_MAX, client.status(v1::StatusRequest { verbose: false }))
+            .await
+            .map(convert::features)
+    }
+
     async fn list(&self) -> Result<BTreeMap<String, PodRecord>> {
         let sandboxes = self.sandboxes(Labels::new()).await?;
         let containers = self.containers(Labels::new()).await?;
@@ -209,6 +216,16 @@ impl Runtime for Cri {
         let request = v1::StartContainerRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
         call(RUNTIME_CALL_MAX, client.start_container(request)).await.map(drop)
+    }
+
+    async fn update_container(&self, id: &str, resources: &Resources) -> Result<()> {
+        let request = v1::UpdateContainerResourcesRequest {
+            container_id: id.to_owned(),
+            linux: Some(convert::resources(resources)),
+            ..Default::default()
+        };
+        let mut client = self.runtime.clone();
+        call(RUNTIME_CALL_MAX, client.update_container_resources(request)).await.map(drop)
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {

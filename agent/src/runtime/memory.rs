@@ -14,8 +14,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::{
-    Auth, Container, ContainerSpec, ExecOutput, Health, Image, Observed, PodRecord, Result,
-    RunState, Runtime, RuntimeError, Sandbox, SandboxSpec, Version, label, stream,
+    Auth, Container, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord,
+    Resources, Result, RunState, Runtime, RuntimeError, Sandbox, SandboxSpec, Version, label,
+    stream,
 };
 use crate::stats::disk::DiskUse;
 
@@ -102,6 +103,14 @@ impl Runtime for Memory {
 
     async fn health(&self) -> Result<Health> {
         Ok(Health::default())
+    }
+
+    async fn features(&self) -> Result<Features> {
+        Ok(Features::default())
+    }
+
+    async fn update_container(&self, id: &str, _: &Resources) -> Result<()> {
+        self.with_container(id, |_| ())
     }
 
     async fn list(&self) -> Result<BTreeMap<String, PodRecord>> {

@@ -7,11 +7,13 @@
 mod convert;
 pub mod cri;
 pub mod memory;
+mod spec;
 pub mod stream;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use self::spec::*;
 use crate::stats::disk::DiskUse;
 
 /// Label keys under which pods and containers are found again after a restart of the agent.
@@ -76,6 +78,24 @@ pub struct Health {
     pub runtime: Option<String>,
     /// What keeps the pod network from working; none: it works.
     pub network: Option<String>,
+}
+
+/// The optional features that a runtime declares.
+#[derive(Clone, Debug, Default)]
+pub struct Features {
+    /// By runtime handler; the default handler has an empty name.
+    pub handlers: BTreeMap<String, HandlerFeatures>,
+    /// `supplementalGroupsPolicy: Strict`.
+    pub strict_groups: bool,
+}
+
+/// The optional features of one runtime handler.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HandlerFeatures {
+    /// `hostUsers: false`.
+    pub user_namespaces: bool,
+    /// `recursiveReadOnly` mounts.
+    pub recursive_read_only: bool,
 }
 
 /// A pod as the runtime knows it, without what only `observe` tells.
@@ -226,210 +246,6 @@ pub struct ExecOutput {
     pub stderr: Vec<u8>,
 }
 
-/// Name resolution in a pod.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Dns {
-    /// `nameserver` lines.
-    pub servers: Vec<String>,
-    /// The `search` line.
-    pub searches: Vec<String>,
-    /// The `options` line.
-    pub options: Vec<String>,
-}
-
-/// A container's port made reachable on the host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortMapping {
-    /// `TCP`, `UDP` or `SCTP`.
-    pub protocol: String,
-    /// In the pod.
-    pub container_port: i32,
-    /// On the host.
-    pub host_port: i32,
-    /// On this address of the host, or all.
-    pub host_ip: String,
-}
-
-/// What a pod shares with the host, or its containers among each other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sharing {
-    /// The host's network.
-    pub host_network: bool,
-    /// The host's processes.
-    pub host_pid: bool,
-    /// The host's IPC.
-    pub host_ipc: bool,
-    /// One process namespace for all containers of the pod.
-    pub pod_pid: bool,
-}
-
-/// A sandbox to be made.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct SandboxSpec {
-    /// The pod's name.
-    pub name: String,
-    /// The pod's namespace.
-    pub namespace: String,
-    /// The pod's uid.
-    pub uid: String,
-    /// How many sandboxes it had before.
-    pub attempt: u32,
-    /// Hostname in the pod.
-    pub hostname: String,
-    /// Folder of the pod's logs.
-    pub log_dir: String,
-    /// resolv.conf.
-    pub dns: Option<Dns>,
-    /// Host ports.
-    pub ports: Vec<PortMapping>,
-    /// Labels, on the sandbox.
-    pub labels: BTreeMap<String, String>,
-    /// Annotations.
-    pub annotations: BTreeMap<String, String>,
-    /// The pod's cgroup.
-    pub cgroup: String,
-    /// Namespaces.
-    pub sharing: Sharing,
-    /// User of the sandbox process.
-    pub run_as_user: Option<i64>,
-    /// Group of the sandbox process.
-    pub run_as_group: Option<i64>,
-    /// Supplemental groups.
-    pub groups: Vec<i64>,
-    /// Kernel parameters.
-    pub sysctls: BTreeMap<String, String>,
-    /// Whether a privileged container may follow.
-    pub privileged: bool,
-    /// Which of its ways to run pods the runtime takes; empty for its default.
-    pub handler: String,
-    /// What the sandbox itself may use beside the containers.
-    pub overhead: Option<Resources>,
-}
-
-/// How a mount passes mounts on.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Propagation {
-    /// Not at all.
-    #[default]
-    Private,
-    /// From the host.
-    HostToContainer,
-    /// Both ways.
-    Bidirectional,
-}
-
-/// A path of the host seen in a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mount {
-    /// Where in the container.
-    pub container: String,
-    /// Which path of the host.
-    pub host: String,
-    /// Not writable.
-    pub readonly: bool,
-    /// Propagation of mounts below it.
-    pub propagation: Propagation,
-}
-
-/// The kernel's limits for a container.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Resources {
-    /// CFS weight.
-    pub cpu_shares: i64,
-    /// CFS quota in µs per period; 0: none.
-    pub cpu_quota: i64,
-    /// CFS period in µs.
-    pub cpu_period: i64,
-    /// Bytes; 0: no limit.
-    pub memory_bytes: i64,
-    /// Who goes first when memory is short.
-    pub oom_score_adj: i64,
-}
-
-/// System-call filter.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Seccomp {
-    /// None.
-    #[default]
-    Unconfined,
-    /// The runtime's.
-    RuntimeDefault,
-    /// A file of the node.
-    Localhost(String),
-}
-
-/// A container's privileges.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Security {
-    /// All of the host's devices and capabilities.
-    pub privileged: bool,
-    /// User.
-    pub run_as_user: Option<i64>,
-    /// User by name, if there is no number.
-    pub run_as_username: String,
-    /// Group.
-    pub run_as_group: Option<i64>,
-    /// Supplemental groups.
-    pub groups: Vec<i64>,
-    /// Capabilities added.
-    pub caps_add: Vec<String>,
-    /// Capabilities taken away.
-    pub caps_drop: Vec<String>,
-    /// Root file system not writable.
-    pub readonly_rootfs: bool,
-    /// No way to gain privileges.
-    pub no_new_privs: bool,
-    /// System-call filter.
-    pub seccomp: Seccomp,
-    /// `procMount: Unmasked`.
-    pub unmasked_proc: bool,
-}
-
-/// A container to be made.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ContainerSpec {
-    /// Name in the pod.
-    pub name: String,
-    /// How many runs there were before.
-    pub attempt: u32,
-    /// The image's id in the runtime's store.
-    pub image: String,
-    /// The image as the pod names it.
-    pub user_image: String,
-    /// Replaces the image's entrypoint, unless empty.
-    pub command: Vec<String>,
-    /// Replaces the image's arguments, unless empty.
-    pub args: Vec<String>,
-    /// Working folder; empty: the image's.
-    pub working_dir: String,
-    /// Environment, in order.
-    pub env: Vec<(String, String)>,
-    /// Mounts.
-    pub mounts: Vec<Mount>,
-    /// Labels.
-    pub labels: BTreeMap<String, String>,
-    /// Annotations.
-    pub annotations: BTreeMap<String, String>,
-    /// Log file, relative to the sandbox's log folder.
-    pub log_path: String,
-    /// Fully qualified CDI device names, such as `vendor.com/gpu=0`.
-    pub cdi_devices: Vec<String>,
-    /// Keep standard input open.
-    pub stdin: bool,
-    /// Close it after the first attach.
-    pub stdin_once: bool,
-    /// A terminal.
-    pub tty: bool,
-    /// Limits.
-    pub resources: Resources,
-    /// Privileges.
-    pub security: Security,
-    /// Namespaces, the sandbox's.
-    pub sharing: Sharing,
-    /// The id of the container whose processes it sees; empty for its own.
-    pub processes_of: String,
-}
-
 /// A container runtime.
 #[async_trait::async_trait]
 pub trait Runtime: Send + Sync + 'static {
@@ -437,6 +253,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn version(&self) -> Result<Version>;
     /// Whether it can run pods.
     async fn health(&self) -> Result<Health>;
+    /// Its optional features.
+    async fn features(&self) -> Result<Features>;
     /// All pods it knows, by uid, without details.
     async fn list(&self) -> Result<BTreeMap<String, PodRecord>>;
     /// One pod in full.
@@ -456,6 +274,8 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Starts it.
     async fn start_container(&self, id: &str) -> Result<()>;
+    /// Changes its limits while it runs.
+    async fn update_container(&self, id: &str, resources: &Resources) -> Result<()>;
     /// Asks it to end, and kills it after `grace`.
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()>;
     /// Forgets an ended container.

@@ -9,9 +9,9 @@ use super::{Body, text};
 use crate::pod::Shared;
 use crate::stats;
 
-const PROMETHEUS: HeaderValue =
+pub(super) const PROMETHEUS: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Answers `/stats/summary`, `/metrics/resource` and `/metrics/cadvisor`.
 pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response<Body> {
@@ -22,7 +22,7 @@ pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response
     let (kind, document) = match path.trim_end_matches('/') {
         "/metrics/resource" => (PROMETHEUS, stats::resource(&sample)),
         "/metrics/cadvisor" => {
-            (PROMETHEUS, stats::cadvisor(&sample, shared.node.allocatable.0 / 1_000))
+            (PROMETHEUS, stats::cadvisor(&sample, shared.host.machine.cpus as i64))
         }
         _ => {
             let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");

@@ -3,10 +3,10 @@
 //! Owns: TLS, who may ask, the paths. Must not know: how pods are run. A newcomer's trap: the TLS
 //! handshake lets clients without a certificate in, so that they get a 401 they can read; a
 //! certificate of another CA already fails in the handshake.
-// Differs from Kubernetes: authorization is by name here (the apiserver's client certificate or
-// group system:masters), not by asking the apiserver with a SubjectAccessReview.
 
+mod auth;
 mod figures;
+mod introspection;
 pub mod logs;
 mod rotation;
 mod streams;
@@ -22,6 +22,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use k8s_openapi::api::authentication::v1::UserInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_base::net::Heard;
 use kijabi_base::tasks::Shutdown;
@@ -32,9 +33,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::auth::Auth;
 use self::logs::LogOptions;
 pub(crate) use self::rotation::rotate_logs;
-use self::tls::Client;
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX, SERVER_CONNECTIONS_MAX};
 use crate::pod::Shared;
 use crate::pod::ephemeral::ephemeral_containers;
@@ -52,6 +53,7 @@ pub struct Bound {
     listener: TcpListener,
     acceptor: tokio_rustls::TlsAcceptor,
     address: SocketAddr,
+    api: Option<kube::Client>,
 }
 
 impl Bound {
@@ -61,7 +63,12 @@ impl Bound {
         let failed = |error: std::io::Error| Error::Server(format!("{}: {error}", config.bind));
         let listener = TcpListener::bind(config.bind).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, acceptor, address })
+        Ok(Self { listener, acceptor, address, api: None })
+    }
+
+    /// Has the API server behind `client` authenticate tokens and authorize requests.
+    pub fn delegating(self, client: kube::Client) -> Self {
+        Self { api: Some(client), ..self }
     }
 
     /// Where it listens.
@@ -71,6 +78,7 @@ impl Bound {
 
     /// Serves until `shutdown`.
     pub async fn serve(self, shared: Arc<Shared>, shutdown: Shutdown) {
+        let auth = Arc::new(Auth::new(self.api, shared.node.name.clone()));
         let places = Arc::new(Semaphore::new(SERVER_CONNECTIONS_MAX));
         loop {
             let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -86,15 +94,15 @@ impl Bound {
             // A silent connection from a machine without power would keep its place for ever.
             let _ = set_socket_keepalive(&stream, true);
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
-            let (acceptor, shared) = (self.acceptor.clone(), shared.clone());
+            let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
             kijabi_base::tasks::spawn_until("node-server", shutdown.clone(), async move {
                 let _place = place;
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;
                 let Ok(Ok(stream)) = handshake else { return };
                 let client = tls::client(stream.get_ref().1);
                 converse(stream, move |request| {
-                    let (shared, client) = (shared.clone(), client.clone());
-                    async move { answer(&shared, &client, request).await }
+                    let (shared, auth, client) = (shared.clone(), auth.clone(), client.clone());
+                    async move { answer(&shared, &auth, client, request).await }
                 })
                 .await;
             });
@@ -131,32 +139,30 @@ where
 
 async fn answer(
     shared: &Arc<Shared>,
-    client: &Client,
+    auth: &Auth,
+    client: Option<UserInfo>,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    match client {
-        Client::Unknown => return text(StatusCode::UNAUTHORIZED, "Unauthorized"),
-        Client::Named { user, allowed: false } => {
-            let verb = request.method().as_str().to_lowercase();
-            let message = format!(
-                "Forbidden (user={user}, verb={verb}, resource=nodes, subresource(s)=[proxy])"
-            );
-            return text(StatusCode::FORBIDDEN, message);
-        }
-        Client::Named { allowed: true, .. } => {}
-    }
     let path = request.uri().path().to_owned();
     let parts: Vec<&str> = path.trim_start_matches('/').trim_end_matches('/').split('/').collect();
+    let endpoint = parts.first().copied().unwrap_or_default();
+    if let Err((status, message)) =
+        auth.check(client, request.headers(), request.method(), endpoint).await
+    {
+        return text(status, message);
+    }
     match (request.method(), parts.as_slice()) {
         (&Method::GET, ["healthz"]) => text(StatusCode::OK, "ok"),
-        (&Method::GET, ["pods"]) => pods(shared),
+        (&Method::GET, ["pods"]) => introspection::pods(shared),
+        (&Method::GET, ["configz"]) => introspection::configuration(shared),
+        (&Method::GET, ["metrics"]) => introspection::metrics(shared).await,
+        (&Method::GET, ["metrics", "probes"]) => introspection::probes(shared),
         (&Method::GET, ["containerLogs", namespace, pod, container]) => {
             let query = request.uri().query().unwrap_or_default();
             container_logs(shared, namespace, pod, container, query).await
         }
         (&Method::GET | &Method::POST, ["exec" | "attach", namespace, pod, container]) => {
-            let what = parts.first().copied().unwrap_or_default();
-            streams::process(shared, what, [namespace, pod, container], request).await
+            streams::process(shared, endpoint, [namespace, pod, container], request).await
         }
         (&Method::GET | &Method::POST, ["portForward", namespace, pod]) => {
             streams::ports(shared, namespace, pod, request).await
@@ -185,16 +191,6 @@ fn text(status: StatusCode, message: impl Into<String>) -> Response<Body> {
     response
 }
 
-fn pods(shared: &Shared) -> Response<Body> {
-    let list = serde_json::json!({
-        "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": shared.known.pods(),
-    });
-    let mut response = text(StatusCode::OK, list.to_string());
-    let json = http::HeaderValue::from_static("application/json");
-    response.headers_mut().insert(http::header::CONTENT_TYPE, json);
-    response
-}
-
 async fn container_logs(
     shared: &Arc<Shared>,
     namespace: &str,
@@ -210,6 +206,13 @@ async fn container_logs(
         return text(StatusCode::NOT_IMPLEMENTED, "a simulated node has no logs");
     };
     let Some(known) = shared.known.find(namespace, pod) else {
+        if shared.host.mirrors.contains(namespace, pod) {
+            let message = format!(
+                "{container} runs inside the kijabi process: see `journalctl -u kijabi` on {}",
+                shared.node.name
+            );
+            return text(StatusCode::BAD_REQUEST, message);
+        }
         return text(StatusCode::NOT_FOUND, format!("pod \"{pod}_{namespace}\" does not exist"));
     };
     let uid = known.metadata.uid.clone().unwrap_or_default();

@@ -5,30 +5,12 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::authentication::v1::UserInfo;
 use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::{Error, ServerConfig};
-
-/// Users that may read this node beside group `system:masters`: the apiserver's identities.
-const ALLOWED_USERS: [&str; 3] =
-    ["kube-apiserver-kubelet-client", "kube-apiserver", "system:apiserver"];
-const ALLOWED_GROUPS: [&str; 2] = ["system:masters", "kubeadm:cluster-admins"];
-
-/// Who is asking.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Client {
-    /// No certificate was shown.
-    Unknown,
-    /// The certificate's common name.
-    Named {
-        /// The name.
-        user: String,
-        /// Whether it may ask.
-        allowed: bool,
-    },
-}
 
 /// The server's side of TLS.
 pub(super) fn acceptor(config: &ServerConfig) -> Result<tokio_rustls::TlsAcceptor, Error> {
@@ -60,16 +42,13 @@ pub(super) fn acceptor(config: &ServerConfig) -> Result<tokio_rustls::TlsAccepto
     Ok(tokio_rustls::TlsAcceptor::from(Arc::new(server)))
 }
 
-/// The client of an established connection.
-pub(super) fn client(connection: &rustls::ServerConnection) -> Client {
-    let Some(cert) = connection.peer_certificates().and_then(|chain| chain.first()) else {
-        return Client::Unknown;
-    };
-    let Ok((_, cert)) = x509_parser::parse_x509_certificate(cert) else { return Client::Unknown };
+/// The user that the client certificate of a connection names, if there is one.
+pub(super) fn client(connection: &rustls::ServerConnection) -> Option<UserInfo> {
+    let (_, cert) =
+        x509_parser::parse_x509_certificate(connection.peer_certificates()?.first()?).ok()?;
     let subject = cert.subject();
-    let user = subject.iter_common_name().find_map(|it| it.as_str().ok()).unwrap_or_default();
-    let mut groups = subject.iter_organization().filter_map(|it| it.as_str().ok());
-    let allowed =
-        ALLOWED_USERS.contains(&user) || groups.any(|group| ALLOWED_GROUPS.contains(&group));
-    Client::Named { user: user.to_owned(), allowed }
+    let user = subject.iter_common_name().find_map(|it| it.as_str().ok())?;
+    let groups = subject.iter_organization().filter_map(|it| it.as_str().ok());
+    let groups = groups.chain(["system:authenticated"]).map(str::to_owned).collect();
+    Some(UserInfo { username: Some(user.to_owned()), groups: Some(groups), ..UserInfo::default() })
 }

@@ -32,7 +32,7 @@ const FRESH: Duration = Duration::from_secs(5);
 const BEFORE_MAX: Duration = Duration::from_secs(120);
 /// How long the first rates are measured.
 const FIRST_RATE: Duration = Duration::from_millis(500);
-/// How long it is believed how much pods have written to the disk.
+/// The longest time for which disk usage is cached.
 const DISK_FRESH: Duration = Duration::from_secs(60);
 
 /// Something whose CPU time is counted.
@@ -121,11 +121,14 @@ impl Stats {
     /// What pods have written to the disk, at most a minute ago.
     pub(crate) async fn disks(&self, shared: &Shared) -> Arc<Disks> {
         let mut last = self.disks.lock().await;
-        if let Some((_, disks)) = last.as_ref().filter(|(at, _)| at.elapsed() < DISK_FRESH) {
+        if let Some((_, disks)) = last.as_ref().filter(|(expiry, _)| clock::now() < *expiry) {
             return disks.clone();
         }
+        let begun = clock::now();
         let disks = Arc::new(disk::measure(shared).await);
-        *last = Some((clock::now(), disks.clone()));
+        // Small volumes are cheap to measure, so one that fills up is noticed soon.
+        let lifetime = (begun.elapsed() * 50).clamp(FRESH, DISK_FRESH);
+        *last = Some((clock::now() + lifetime, disks.clone()));
         disks
     }
 

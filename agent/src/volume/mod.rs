@@ -8,6 +8,8 @@ pub mod atomic;
 pub(crate) mod claim;
 mod csi;
 pub(crate) mod folders;
+mod huge_pages;
+pub(crate) mod image;
 mod mounted;
 mod owners;
 mod ownership;
@@ -170,6 +172,15 @@ impl Volumes {
         let place = |kind: &str| {
             folder.join("volumes").join(format!("kubernetes.io~{kind}")).join(&volume.name)
         };
+        if volume.image.is_some() {
+            // Pulled and mounted when the first container that uses it starts.
+            return Ok(image::directory(&folder).join(&volume.name));
+        }
+        let medium = volume.empty_dir.as_ref().and_then(|it| it.medium.as_deref());
+        if let Some(medium) = medium.filter(|it| it.starts_with("HugePages")) {
+            let place = place("empty-dir");
+            return huge_pages::mount(from.pod, medium, &place).map(|()| place);
+        }
         if let Some(empty) = &volume.empty_dir {
             let (empty, place) = (empty.clone(), place("empty-dir"));
             return blocking(move || empty_dir(&empty, place, group)).await;
@@ -218,6 +229,7 @@ impl Volumes {
         self.resource_claims().unprepare(uid).await?;
         self.tokens.forget(uid);
         let folder = self.pod_folder(uid);
+        image::release(&folder).await;
         let removed = blocking(move || {
             if !folder.exists() {
                 return Ok(());
@@ -328,7 +340,7 @@ fn host_path(host: &HostPathVolumeSource) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-fn is_mounted(place: &Path) -> bool {
+pub(crate) fn is_mounted(place: &Path) -> bool {
     mounts_below(place).iter().any(|point| point == place)
 }
 

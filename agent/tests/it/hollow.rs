@@ -23,6 +23,7 @@ fn node(api: &Arc<FakeApi>, pods_max: u32, shutdown: &Shutdown) -> tokio::task::
             runtime_name: "hollow".to_owned(),
             pods_max,
             allocatable: (32_000, 1 << 38),
+            storage_bytes: 1 << 30,
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             cgroup: String::new(),
@@ -33,6 +34,7 @@ fn node(api: &Arc<FakeApi>, pods_max: u32, shutdown: &Shutdown) -> tokio::task::
         stats: kijabi_agent::stats::Stats::default(),
         orders: kijabi_agent::eviction::Orders::default(),
         isolation: None,
+        host: Arc::default(),
     });
     kijabi_base::tasks::spawn("node", kijabi_agent::pod::run(shared, shutdown.clone()))
 }

@@ -20,7 +20,8 @@ async fn only_the_clusters_clients_may_ask_and_logs_are_whole() {
     };
 
     assert_eq!(get(None, "/pods").await, Ok((401, "Unauthorized\n".to_owned())));
-    let forbidden = "Forbidden (user=someone, verb=get, resource=nodes, subresource(s)=[proxy])\n";
+    let forbidden =
+        "Forbidden (user=someone, verb=get, resource=nodes, subresource(s)=[pods proxy])\n";
     assert_eq!(get(Some(&user), "/pods").await, Ok((403, forbidden.to_owned())));
     let foreign = stranger.client("kube-apiserver-kubelet-client", "system:masters");
     assert!(get(Some(&foreign), "/pods").await.is_err(), "a foreign CA fails in the handshake");

@@ -256,6 +256,10 @@ fn start_agent(
     config.cluster_domain.clone_from(&settings.cluster.service_dns_domain);
     config.cluster_dns = up::dns_address(&settings.cluster.service_cidr);
     config.node_ip = Some(settings.node_ip);
+    if settings.control_plane.is_some() {
+        config.components =
+            vec!["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+    }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
     let term = stop.clone();

@@ -25,6 +25,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
     config.runtime_endpoint = args.container_runtime_endpoint;
+    config.settings_file = args.config;
     config.pod_cidr = args.pod_cidr;
     config.cluster_cidr = Some(args.cluster_cidr);
     config.node_ip = args.node_ip;

@@ -197,8 +197,8 @@ pub(crate) fn a_cluster_of_kubeadm_goes_on(lab: &Lab, folder: &Path) {
     assert_eq!(who, "system:serviceaccount:default:robot");
     until(
         "that the old API server is not started",
-        || Ok(ask(&conf, "get pods -n kube-system -o name")),
-        |pods| !pods.contains("kube-apiserver"),
+        || Ok(ask(&conf, "get pods -n kube-system -o jsonpath={..image}")),
+        |images| images.contains("kijabi:") && !images.contains("registry.k8s.io"),
     );
 }
 

@@ -117,6 +117,7 @@ impl World {
                 runtime_name: "containerd".to_owned(),
                 pods_max: 110,
                 allocatable: (2_000, 1 << 30),
+                storage_bytes: 1 << 30,
                 cluster_dns: Vec::new(),
                 cluster_domain: "cluster.local".to_owned(),
                 cgroup: paths.cgroup(),
@@ -127,6 +128,7 @@ impl World {
             stats: kijabi_agent::stats::Stats::default(),
             orders: kijabi_agent::eviction::Orders::default(),
             isolation: None,
+            host: Arc::default(),
         });
         if let Some(volumes) = &shared.volumes {
             let registry = volumes.follow_drivers(None, shutdown.clone());

@@ -53,8 +53,8 @@ pub(super) enum Rules {
     Approval,
     /// Those of a pod's `/ephemeralcontainers`.
     Ephemeral,
-/// Those of a pod's `/resize`.
-Resize,
+    /// Those of a pod's `/resize`.
+    Resize,
     /// Those of a namespace's `/finalize`: the finalizers of its spec and nothing else.
     Finalize,
     /// None: the server itself knows what it does (binding, deletion).
@@ -242,7 +242,7 @@ impl Handlers {
             Rules::Status => strategy.prepare_status_update(new, old),
             Rules::Approval => certificatesigningrequest::prepare_approval(new, old),
             Rules::Ephemeral => pod::prepare_ephemeral(new, old),
-Rules::Resize => pod::prepare_resize(new, old),
+            Rules::Resize => pod::prepare_resize(new, old),
             Rules::Finalize => namespace::prepare_finalize(new, old),
             Rules::Own => {}
         }
@@ -260,7 +260,7 @@ Rules::Resize => pod::prepare_resize(new, old),
             Rules::Object => strategy.validate_update(new, old),
             Rules::Approval => certificatesigningrequest::validate_approval(new, old),
             Rules::Ephemeral => pod::validate_ephemeral(new, old),
-Rules::Resize => pod::validate_resize(new, old),
+            Rules::Resize => pod::validate_resize(new, old),
             Rules::Finalize => namespace::validate_finalize(new),
             Rules::Own => Vec::new(),
         });

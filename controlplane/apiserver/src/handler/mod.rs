@@ -132,15 +132,18 @@ impl Handlers {
             ("", "create") if call.kind.kind == "Binding" => self.create_binding(&call, body).await,
             ("", "create") if review::is_review(&call) => self.create_review(&call, body).await,
             ("", "create") => self.create(&call, body).await,
-            ("" | "status" | "approval" | "ephemeralcontainers" | "resize" | "finalize", "update") => {
-                self.put(&call, body).await
-            }
+            (
+                "" | "status" | "approval" | "ephemeralcontainers" | "resize" | "finalize",
+                "update",
+            ) => self.put(&call, body).await,
             ("" | "status" | "approval" | "ephemeralcontainers" | "resize", "patch") => {
                 self.patch(&call, body).await
             }
             ("", "delete") => self.delete(&call, body).await,
             ("", "deletecollection") => self.delete_collection(&call, body).await,
-            ("status" | "approval" | "ephemeralcontainers" | "resize", "get") => self.get(&call).await,
+            ("status" | "approval" | "ephemeralcontainers" | "resize", "get") => {
+                self.get(&call).await
+            }
             ("scale", "get") => self.get_scale(&call).await,
             ("scale", "update") => self.put_scale(&call, body).await,
             ("scale", "patch") => self.patch_scale(&call, body).await,

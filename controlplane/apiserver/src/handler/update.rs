@@ -45,7 +45,7 @@ pub(super) fn rules_of(subresource: &str) -> Rules {
         "status" => Rules::Status,
         "approval" => Rules::Approval,
         "ephemeralcontainers" => Rules::Ephemeral,
-"resize" => Rules::Resize,
+        "resize" => Rules::Resize,
         "finalize" => Rules::Finalize,
         _ => Rules::Object,
     }

@@ -87,7 +87,10 @@ impl Plugin for LimitRanger {
         let is_pod = attributes.is_object("", "pods");
         let concerned = match attributes.operation {
             Operation::Create => is_pod || attributes.is_object("", "persistentvolumeclaims"),
-            Operation::Update => attributes.is_object("", "persistentvolumeclaims") || attributes.subresource == "resize",
+            Operation::Update => {
+                attributes.is_object("", "persistentvolumeclaims")
+                    || attributes.subresource == "resize"
+            }
             _ => false,
         };
         let going =

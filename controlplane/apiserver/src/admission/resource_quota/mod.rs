@@ -98,8 +98,10 @@ fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
     let charge = |object: &Value| Charge::of(group, plural, object, now);
     let before = match (attributes.operation, Sort::of(group, plural)) {
         (Operation::Create, _) => None,
-        (Operation::Update, Sort::Pod) if attributes.subresource == "resize" => attributes.old.map(charge),
-(Operation::Update, Sort::Pod) => {
+        (Operation::Update, Sort::Pod) if attributes.subresource == "resize" => {
+            attributes.old.map(charge)
+        }
+        (Operation::Update, Sort::Pod) => {
             // Its resources stay as they are, but it may come into another scope.
             let ends = |pod: &Value| pod["spec"]["activeDeadlineSeconds"].is_number();
             attributes.old.filter(|old| ends(old) != ends(object)).map(charge).map(Some)?

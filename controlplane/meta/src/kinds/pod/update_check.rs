@@ -172,7 +172,8 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// A container that will not be restarted stays terminated.
-fn no_resurrection(spec: &Value,
+fn no_resurrection(
+    spec: &Value,
     status: &Value,
     before: &Value,
     list: &str,
@@ -192,9 +193,12 @@ fn no_resurrection(spec: &Value,
             continue;
         }
         // A container's own restart policy and rules override the pod's.
-let may_restart = spec.list("containers").iter().any(|one| one.text("name") == old.text("name")
- && (matches!(one.text("restartPolicy"), "Always" | "OnFailure") || one.has("restartPolicyRules")));
-if alive.contains(old.text("name")) && !may_restart {
+        let may_restart = spec.list("containers").iter().any(|one| {
+            one.text("name") == old.text("name")
+                && (matches!(one.text("restartPolicy"), "Always" | "OnFailure")
+                    || one.has("restartPolicyRules"))
+        });
+        if alive.contains(old.text("name")) && !may_restart {
             let detail = "may not be transitioned to non-terminated state";
             let path = format!("status.{list}[{index}].state");
             errors.push(FieldError::forbidden(path, detail));

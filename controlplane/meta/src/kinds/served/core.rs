@@ -128,7 +128,7 @@ pub(super) const POD: Kind = Kind {
         subresource("portforward", ("", "", "PodPortForwardOptions"), CONNECT),
         subresource("proxy", ("", "", "PodProxyOptions"), PROXY),
         subresource("resize", ("", "", "Pod"), STATUS_VERBS),
-status("Pod"),
+        status("Pod"),
     ],
     storage_prefix: "pods",
     schema: "io.k8s.api.core.v1.Pod",

@@ -1,0 +1,133 @@
+//! Writes the limits of the node, QoS and pod cgroups. Container cgroups belong to the runtime.
+//!
+//! Each controller is located on its own, which covers cgroup v1, v2 and hybrid machines. A
+//! controller that the kernel does not offer is skipped.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The CFS period, in microseconds.
+pub(crate) const CPU_PERIOD_MICROS: i64 = 100_000;
+
+/// The limits of one cgroup; `None` means unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Limits {
+    /// Relative CPU weight on the v1 scale, 2 to 262,144.
+    pub(crate) cpu_shares: i64,
+    /// Microseconds of CPU time per period.
+    pub(crate) cpu_quota: Option<i64>,
+    pub(crate) memory_bytes: Option<i64>,
+    pub(crate) pids: Option<i64>,
+    /// Bytes by page size, which is spelled as the kernel does (`2MB`).
+    pub(crate) huge_pages: BTreeMap<String, i64>,
+}
+
+#[derive(Debug)]
+struct Hierarchy {
+    root: PathBuf,
+    is_v2: bool,
+}
+
+/// The mounted hierarchies by controller. `Default` has none and writes nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Cgroups(BTreeMap<&'static str, Hierarchy>);
+
+impl Cgroups {
+    /// Finds the controllers below `mount`, normally `/sys/fs/cgroup`.
+    pub(crate) fn discover(mount: &Path) -> Self {
+        let locate = |controller: &'static str| {
+            let v2 = [mount.to_owned(), mount.join("unified")].into_iter().find(|root| {
+                let offered = std::fs::read_to_string(root.join("cgroup.controllers"));
+                offered.is_ok_and(|all| all.split_whitespace().any(|it| it == controller))
+            });
+            let is_v2 = v2.is_some();
+            let root = v2.unwrap_or_else(|| mount.join(controller));
+            root.is_dir().then_some((controller, Hierarchy { root, is_v2 }))
+        };
+        Self(["cpu", "memory", "pids", "hugetlb"].into_iter().filter_map(locate).collect())
+    }
+
+    /// Creates `group` if needed and sets its limits. The error names the file that failed.
+    pub(crate) fn apply(&self, group: &str, limits: &Limits) -> Result<(), String> {
+        for (controller, hierarchy) in &self.0 {
+            let files = files(controller, hierarchy.is_v2, limits);
+            if files.is_empty() {
+                continue;
+            }
+            let directory = hierarchy
+                .create(controller, group)
+                .map_err(|error| format!("creating the {controller} cgroup {group}: {error}"))?;
+            for (file, value) in files {
+                std::fs::write(directory.join(&file), &value)
+                    .map_err(|error| format!("writing {value} to {group}/{file}: {error}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Hierarchy {
+    fn create(&self, controller: &str, group: &str) -> io::Result<PathBuf> {
+        let mut directory = self.root.clone();
+        for name in group.split('/').filter(|name| !name.is_empty()) {
+            if self.is_v2 {
+                std::fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"))?;
+            }
+            directory.push(name);
+            std::fs::create_dir_all(&directory)?;
+        }
+        Ok(directory)
+    }
+}
+
+/// The interface files of one controller and their values.
+fn files(controller: &str, is_v2: bool, limits: &Limits) -> Vec<(String, String)> {
+    let unlimited = if is_v2 || controller == "pids" { "max" } else { "-1" };
+    let text = |limit: Option<i64>| limit.map_or(unlimited.to_owned(), |it| it.to_string());
+    let max = if is_v2 { "max" } else { "limit_in_bytes" };
+    let shares = limits.cpu_shares.max(2);
+    match controller {
+        "cpu" if is_v2 => vec![
+            ("cpu.weight".into(), (1 + (shares - 2) * 9_999 / 262_142).to_string()),
+            ("cpu.max".into(), format!("{} {CPU_PERIOD_MICROS}", text(limits.cpu_quota))),
+        ],
+        "cpu" => vec![
+            ("cpu.shares".into(), shares.to_string()),
+            ("cpu.cfs_quota_us".into(), text(limits.cpu_quota)),
+        ],
+        "memory" => vec![(format!("memory.{max}"), text(limits.memory_bytes))],
+        "pids" => vec![("pids.max".into(), text(limits.pids))],
+        _ => {
+            let sizes = limits.huge_pages.iter();
+            sizes
+                .map(|(size, bytes)| (format!("hugetlb.{size}.{max}"), bytes.to_string()))
+                .collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_written_in_the_format_of_each_version() {
+        let limits = Limits { cpu_shares: 1_024, memory_bytes: Some(4_096), ..Limits::default() };
+        let mount = tempfile::tempdir().unwrap();
+        let read = |file: &str| std::fs::read_to_string(mount.path().join(file)).unwrap();
+
+        std::fs::create_dir(mount.path().join("cpu")).unwrap();
+        Cgroups::discover(mount.path()).apply("/n/pod", &limits).unwrap();
+        assert_eq!(read("cpu/n/pod/cpu.shares"), "1024");
+        assert_eq!(read("cpu/n/pod/cpu.cfs_quota_us"), "-1");
+        assert!(!mount.path().join("memory").exists());
+
+        std::fs::write(mount.path().join("cgroup.controllers"), "cpuset cpu memory\n").unwrap();
+        Cgroups::discover(mount.path()).apply("/n/pod", &limits).unwrap();
+        assert_eq!(read("n/pod/cpu.weight"), "39");
+        assert_eq!(read("n/pod/cpu.max"), "max 100000");
+        assert_eq!(read("n/pod/memory.max"), "4096");
+        assert_eq!(read("n/cgroup.subtree_control"), "+memory");
+    }
+}

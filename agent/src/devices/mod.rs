@@ -1,0 +1,186 @@
+//! Device plugins (KEP-3573): their registration and the devices they advertise.
+// Differs from Kubernetes: devices are assigned when a container is created, so a pod whose devices
+// are missing waits instead of failing admission. There is no topology manager and no
+// pod-resources API.
+
+mod allocate;
+mod registration;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use hyper_util::rt::TokioIo;
+use kijabi_base::tasks::{self, Shutdown};
+use parking_lot::Mutex;
+use tokio::net::{UnixListener, UnixStream};
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tonic_prost::ProstCodec;
+
+use self::wire::{DeviceList, RegisterRequest};
+use crate::limits::{DEVICE_CALL_MAX, DEVICE_PLUGINS_MAX};
+use crate::node::host::Host;
+
+const RETRY_EVERY: Duration = Duration::from_secs(5);
+
+/// The extended resources that device plugins provide on this node.
+#[derive(Default)]
+pub(crate) struct Devices {
+    resources: Mutex<BTreeMap<String, Resource>>,
+    /// Lists the resource names, so that after a restart no pod starts without its devices.
+    names_file: PathBuf,
+    allocating: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Default)]
+struct Resource {
+    /// The plugin's socket.
+    endpoint: PathBuf,
+    /// Whether each device is healthy, by id.
+    health: BTreeMap<String, bool>,
+    /// Stops the task that watches the plugin.
+    watching: Shutdown,
+}
+
+impl Devices {
+    /// The resources known from earlier runs, each without devices until its plugin registers.
+    pub(crate) fn load(names_file: PathBuf) -> Self {
+        let names = std::fs::read_to_string(&names_file).unwrap_or_default();
+        let resources = names.lines().map(|name| (name.to_owned(), Resource::default())).collect();
+        Self { resources: Mutex::new(resources), names_file, ..Self::default() }
+    }
+
+    /// Each resource's name, number of devices and number of healthy devices.
+    pub(crate) fn counts(&self) -> Vec<(String, usize, usize)> {
+        let healthy = |it: &Resource| it.health.values().filter(|healthy| **healthy).count();
+        self.resources
+            .lock()
+            .iter()
+            .map(|(name, it)| (name.clone(), it.health.len(), healthy(it)))
+            .collect()
+    }
+}
+
+/// Accepts registrations until dropped; the tasks it starts end with `shutdown`.
+pub(crate) async fn run(host: Arc<Host>, shutdown: Shutdown) {
+    let mut is_reported = false;
+    loop {
+        if let Err(error) = listen(&host, &shutdown).await
+            && !std::mem::replace(&mut is_reported, true)
+        {
+            tracing::info!(%error, "device plugins cannot register yet");
+        }
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+}
+
+fn directory(host: &Host) -> PathBuf {
+    host.kubelet_dir.join("device-plugins")
+}
+
+async fn listen(host: &Arc<Host>, shutdown: &Shutdown) -> io::Result<()> {
+    let path = directory(host).join("kubelet.sock");
+    if UnixStream::connect(&path).await.is_ok() {
+        return Err(io::Error::other(format!("another process listens on {}", path.display())));
+    }
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(directory(host))?;
+    // Plugins register again when they see that their socket is gone.
+    for entry in std::fs::read_dir(directory(host))?.flatten() {
+        if entry.file_type()?.is_socket() {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    let listener = UnixListener::bind(&path)?;
+    loop {
+        let (socket, _) = listener.accept().await?;
+        let (host, stop) = (host.clone(), shutdown.clone());
+        tasks::spawn_until("device-registration", shutdown.clone(), async move {
+            let serving = registration::serve(socket, |request| register(&host, request, &stop));
+            let _ = tokio::time::timeout(DEVICE_CALL_MAX, serving).await;
+        });
+    }
+}
+
+fn register(
+    host: &Arc<Host>,
+    request: RegisterRequest,
+    shutdown: &Shutdown,
+) -> Result<(), &'static str> {
+    let name = request.resource_name;
+    if request.version != "v1beta1" {
+        return Err("the requested API version is not supported; the supported version is v1beta1");
+    }
+    let is_part = |part: &str| {
+        !part.is_empty() && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+    };
+    let is_qualified =
+        name.split_once('/').is_some_and(|(domain, rest)| is_part(domain) && is_part(rest));
+    if !is_qualified || name.contains("kubernetes.io/") {
+        return Err("the ResourceName is invalid");
+    }
+    if request.endpoint.contains('/') {
+        return Err("the endpoint must be the name of a socket in the device plugin directory");
+    }
+    let mut resources = host.devices.resources.lock();
+    if resources.len() >= DEVICE_PLUGINS_MAX && !resources.contains_key(&name) {
+        return Err("too many device plugins");
+    }
+    let resource = resources.entry(name.clone()).or_default();
+    std::mem::replace(&mut resource.watching, shutdown.child()).trigger();
+    resource.endpoint = directory(host).join(request.endpoint);
+    tracing::info!(resource = name, "a device plugin registered");
+    let watching = watch(host.clone(), name, resource.endpoint.clone());
+    tasks::spawn_until("device-plugin", resource.watching.clone(), watching);
+    let names: Vec<&str> = resources.keys().map(String::as_str).collect();
+    std::fs::write(&host.devices.names_file, names.join("\n"))
+        .map_err(|_| "cannot record the resource")
+}
+
+/// Follows a plugin's device list. Its devices are unhealthy while it cannot be reached.
+async fn watch(host: Arc<Host>, name: String, endpoint: PathBuf) {
+    loop {
+        let ended = list_and_watch(&host, &name, &endpoint).await;
+        tracing::debug!(resource = name, ?ended, "a device plugin disconnected");
+        update(&host, &name, |health| health.values_mut().for_each(|it| *it = false));
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+}
+
+async fn list_and_watch(host: &Host, name: &str, endpoint: &Path) -> Result<(), tonic::Status> {
+    let path = PathAndQuery::from_static("/v1beta1.DevicePlugin/ListAndWatch");
+    let codec = ProstCodec::<(), DeviceList>::default();
+    let mut client = connect(endpoint).await?;
+    let mut lists =
+        client.server_streaming(tonic::Request::new(()), path, codec).await?.into_inner();
+    while let Some(list) = lists.message().await? {
+        let listed = list.devices.into_iter().map(|it| (it.id, it.health == "Healthy"));
+        update(host, name, |health| *health = listed.collect());
+    }
+    Ok(())
+}
+
+fn update(host: &Host, name: &str, change: impl FnOnce(&mut BTreeMap<String, bool>)) {
+    let before = host.devices.counts();
+    change(&mut host.devices.resources.lock().entry(name.to_owned()).or_default().health);
+    if host.devices.counts() != before {
+        host.status_changed.notify_one();
+    }
+}
+
+async fn connect(endpoint: &Path) -> Result<Grpc<Channel>, tonic::Status> {
+    let socket = endpoint.to_owned();
+    let connector = tower::service_fn(move |_: Uri| {
+        let socket = socket.clone();
+        async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+    });
+    let mut client =
+        Grpc::new(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector));
+    client.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+    Ok(client)
+}

@@ -1,0 +1,95 @@
+//! What the heartbeat and the pod workers both need to know about the machine: its settings,
+//! its allocatable resources, its devices and what its runtime supports.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use k8s_openapi::api::core::v1::{
+    NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use tokio::sync::Notify;
+
+use super::machine::Machine;
+use super::settings::Settings;
+use crate::cgroups::Cgroups;
+use crate::devices::Devices;
+use crate::quantity::binary;
+use crate::runtime::Features;
+use crate::static_pods::Mirrors;
+use crate::volume::image::Mounter;
+
+/// The machine under an agent. `Default` suits a simulated node: it has nothing to manage.
+#[derive(Default)]
+pub struct Host {
+    pub(crate) settings: Settings,
+    pub(crate) machine: Machine,
+    pub(crate) features: Features,
+    pub(crate) has_apparmor: bool,
+    /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.
+    pub(crate) kubelet_dir: PathBuf,
+    pub(crate) cgroups: Cgroups,
+    pub(crate) devices: Devices,
+    pub(crate) mirrors: Mirrors,
+    pub(crate) image_mounter: Mounter,
+    pub(crate) shutting_down: AtomicBool,
+    /// Asks the heartbeat to report the node status now.
+    pub(crate) status_changed: Notify,
+}
+
+impl Host {
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutting_down.load(Ordering::Relaxed)
+    }
+
+    /// Millicores and bytes of memory that pods may request in total.
+    pub(crate) fn allocatable(&self) -> (i64, i64) {
+        let (machine, settings) = (&self.machine, &self.settings);
+        let withheld = settings.reserved("memory")
+            + settings.threshold("memory.available", machine.memory_bytes)
+            + machine.huge_pages.values().sum::<u64>();
+        let cpu = (machine.cpus * 1_000).saturating_sub(settings.reserved("cpu"));
+        (cpu as i64, machine.memory_bytes.saturating_sub(withheld) as i64)
+    }
+
+    /// Bytes of ephemeral storage that pods may request in total.
+    pub(crate) fn allocatable_storage(&self) -> i64 {
+        let bytes = self.machine.disk_bytes;
+        let withheld = self.settings.reserved("ephemeral-storage")
+            + self.settings.threshold("nodefs.available", bytes);
+        bytes.saturating_sub(withheld) as i64
+    }
+
+    /// Adds reservations, huge pages, devices and runtime features to a node status.
+    pub(super) fn describe(&self, status: &mut NodeStatus) {
+        let capacity = status.capacity.get_or_insert_default();
+        let allocatable = status.allocatable.get_or_insert_default();
+        let (cpu, memory) = self.allocatable();
+        for (name, amount) in [
+            ("cpu", if cpu % 1_000 == 0 { (cpu / 1_000).to_string() } else { format!("{cpu}m") }),
+            ("memory", binary(memory)),
+            ("ephemeral-storage", self.allocatable_storage().to_string()),
+        ] {
+            allocatable.insert(name.to_owned(), Quantity(amount));
+        }
+        for (size, bytes) in &self.machine.huge_pages {
+            let name = format!("hugepages-{}", binary(*size as i64));
+            capacity.insert(name.clone(), Quantity(binary(*bytes as i64)));
+            allocatable.insert(name, Quantity(binary(*bytes as i64)));
+        }
+        for (name, all, healthy) in self.devices.counts() {
+            capacity.insert(name.clone(), Quantity(all.to_string()));
+            allocatable.insert(name, Quantity(healthy.to_string()));
+        }
+        let handlers = self.features.handlers.iter().map(|(name, it)| NodeRuntimeHandler {
+            name: Some(name.clone()),
+            features: Some(NodeRuntimeHandlerFeatures {
+                recursive_read_only_mounts: Some(it.recursive_read_only),
+                user_namespaces: Some(it.user_namespaces),
+            }),
+        });
+        status.runtime_handlers = Some(handlers.collect());
+        status.features =
+            Some(NodeFeatures { supplemental_groups_policy: Some(self.features.strict_groups) });
+    }
+}

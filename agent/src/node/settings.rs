@@ -1,0 +1,189 @@
+//! Node settings: the subset of `KubeletConfiguration` (kubelet.config.k8s.io/v1beta1) that the
+//! agent implements. Other fields are ignored with a warning, so a kubelet's file can be reused.
+// Differs from Kubernetes: `podPidsLimit` defaults to a quarter of the machine's tasks instead of
+// no limit, and `staticPodPath` to `manifests` in the agent's data directory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::Error;
+use crate::limits::BACKOFF_MAX;
+use crate::quantity::{milli, units};
+
+/// Eviction signals and their default hard thresholds.
+const SIGNALS: [(&str, &str); 4] = [
+    ("memory.available", "100Mi"),
+    ("nodefs.available", "5%"),
+    ("nodefs.inodesFree", "5%"),
+    ("pid.available", "5%"),
+];
+
+/// The settings. `Default` has no thresholds and no limits; [`Settings::load`] fills them in.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Settings {
+    /// Maximum number of pods.
+    pub max_pods: Option<u32>,
+    /// Maximum number of processes and threads per pod; negative for no limit.
+    pub pod_pids_limit: Option<i64>,
+    /// Directory of static pod manifests.
+    pub static_pod_path: Option<PathBuf>,
+    /// Sysctls that pods may set besides the safe ones; a trailing `*` matches any suffix.
+    pub allowed_unsafe_sysctls: Vec<String>,
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
+    pub seccomp_default: bool,
+    /// Resources withheld from pods for the operating system.
+    pub system_reserved: BTreeMap<String, Quantity>,
+    /// Resources withheld from pods for Kijabi and the container runtime.
+    pub kube_reserved: BTreeMap<String, Quantity>,
+    /// Hard eviction thresholds by signal, each a quantity or a percentage.
+    pub eviction_hard: BTreeMap<String, String>,
+    /// How long a machine shutdown is delayed for pods to terminate; zero disables the feature.
+    #[serde(with = "go_duration")]
+    pub shutdown_grace_period: Duration,
+    /// The part of that period that is reserved for critical pods.
+    #[serde(with = "go_duration")]
+    pub shutdown_grace_period_critical_pods: Duration,
+    /// Tuning of the restart back-off (KEP-5593).
+    pub crash_loop_back_off: CrashLoopBackOff,
+    #[serde(flatten, skip_serializing)]
+    ignored: BTreeMap<String, Value>,
+}
+
+/// The `crashLoopBackOff` section.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct CrashLoopBackOff {
+    /// The longest wait before a container is restarted, from 1 to 300 seconds.
+    #[serde(with = "go_duration")]
+    pub max_container_restart_period: Duration,
+}
+
+impl Default for CrashLoopBackOff {
+    fn default() -> Self {
+        Self { max_container_restart_period: BACKOFF_MAX }
+    }
+}
+
+impl Settings {
+    /// Reads `file`, or else the optional `config.yaml` in `data`, and applies the defaults.
+    pub fn load(file: Option<&Path>, data: &Path) -> Result<Self, Error> {
+        let path = file.map_or_else(|| data.join("config.yaml"), Path::to_owned);
+        let text = if file.is_some() || path.exists() {
+            std::fs::read_to_string(&path).map_err(Error::file(&path))?
+        } else {
+            "{}".to_owned()
+        };
+        let mut settings = Self::parse(&text)
+            .map_err(|reason| Error::Config(format!("{}: {reason}", path.display())))?;
+        for field in settings.ignored.keys().filter(|it| *it != "apiVersion" && *it != "kind") {
+            tracing::warn!(file = %path.display(), field, "ignoring an unsupported setting");
+        }
+        settings.static_pod_path.get_or_insert_with(|| data.join("manifests"));
+        let quarter = super::machine::tasks_max().map_or(-1, |max| max as i64 / 4);
+        settings.pod_pids_limit.get_or_insert(quarter);
+        Ok(settings)
+    }
+
+    pub(super) fn parse(yaml: &str) -> Result<Self, String> {
+        let value: Value = serde_saphyr::from_str(yaml).map_err(|error| error.to_string())?;
+        let mut settings: Self = serde_json::from_value(value).map_err(|it| it.to_string())?;
+        let mut given = std::mem::take(&mut settings.eviction_hard);
+        for (signal, default) in SIGNALS {
+            let text = given.remove(signal).unwrap_or_else(|| default.to_owned());
+            if threshold(&text, 0).is_none() {
+                return Err(format!("evictionHard: invalid threshold {text:?} for {signal}"));
+            }
+            settings.eviction_hard.insert(signal.to_owned(), text);
+        }
+        let unknown = given.into_keys().map(|signal| format!("evictionHard[{signal}]"));
+        settings.ignored.extend(unknown.map(|field| (field, Value::Null)));
+        for (name, amount) in settings.system_reserved.iter().chain(&settings.kube_reserved) {
+            if milli(amount).is_none_or(|amount| amount < 0) {
+                return Err(format!("invalid reservation {:?} for {name}", amount.0));
+            }
+        }
+        let period = settings.crash_loop_back_off.max_container_restart_period;
+        if !(Duration::from_secs(1)..=BACKOFF_MAX).contains(&period) {
+            return Err("maxContainerRestartPeriod must be between 1s and 300s".to_owned());
+        }
+        if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
+            return Err("shutdownGracePeriodCriticalPods exceeds shutdownGracePeriod".to_owned());
+        }
+        Ok(settings)
+    }
+
+    /// How much of `capacity` must stay available before `signal` triggers evictions.
+    pub(crate) fn threshold(&self, signal: &str, capacity: u64) -> u64 {
+        self.eviction_hard.get(signal).and_then(|text| threshold(text, capacity)).unwrap_or(0)
+    }
+
+    /// The reserved amount of a resource: millicores for `cpu`, otherwise bytes.
+    pub(crate) fn reserved(&self, resource: &str) -> u64 {
+        let parse = if resource == "cpu" { milli } else { units };
+        let both = [&self.system_reserved, &self.kube_reserved];
+        both.iter().filter_map(|it| parse(it.get(resource)?)).sum::<i64>() as u64
+    }
+}
+
+fn threshold(text: &str, capacity: u64) -> Option<u64> {
+    let Some(percent) = text.strip_suffix('%') else {
+        return u64::try_from(units(&Quantity(text.to_owned()))?).ok();
+    };
+    let percent = percent.parse::<f64>().ok().filter(|it| (0.0..=100.0).contains(it))?;
+    // As in the kubelet, 100% disables a signal.
+    Some(if percent < 100.0 { (capacity as f64 * percent / 100.0).ceil() as u64 } else { 0 })
+}
+
+/// Durations in Go's notation, such as `1m30s`.
+mod go_duration {
+    use std::time::Duration;
+
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&crate::pod::backoff::go_duration(*value))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+        let parsed = String::deserialize(from)?.parse::<jiff::SignedDuration>();
+        parsed.and_then(Duration::try_from).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kubelet_configuration_is_read_and_completed() {
+        let settings = Settings::parse(
+            "{cgroupDriver: systemd, shutdownGracePeriod: 1m30s, kubeReserved: {cpu: 100m},
+              systemReserved: {cpu: '1'}, evictionHard: {nodefs.available: 10%}}",
+        )
+        .unwrap();
+        assert_eq!(settings.shutdown_grace_period, Duration::from_secs(90));
+        assert_eq!(settings.reserved("cpu"), 1_100);
+        assert_eq!(settings.threshold("nodefs.available", 1_000), 100);
+        assert_eq!(settings.threshold("memory.available", 0), 100 << 20);
+        assert!(settings.ignored.contains_key("cgroupDriver"));
+    }
+
+    #[test]
+    fn invalid_values_are_rejected() {
+        for yaml in [
+            "evictionHard: {pid.available: 120%}",
+            "kubeReserved: {memory: lots}",
+            "shutdownGracePeriod: -1s",
+            "shutdownGracePeriodCriticalPods: 1s",
+        ] {
+            assert!(Settings::parse(yaml).is_err(), "{yaml}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Graceful node shutdown (KEP-2000): pods are terminated in order before the machine goes down.
+//!
+//! The agent holds a delay lock of systemd-logind and listens for `PrepareForShutdown`. It reaches
+//! D-Bus through systemd's own tools, which exist wherever logind does.
+
+use std::io;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
+
+use crate::command::command;
+use crate::eviction::Order;
+use crate::eviction::plan::is_critical;
+use crate::pod::Shared;
+use crate::pod::plan::has_ended;
+
+const RETRY_EVERY: Duration = Duration::from_secs(10);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+const SIGNAL: &str = "type='signal',sender='org.freedesktop.login1',member='PrepareForShutdown'";
+const LOGIND_DROP_INS: &str = "/run/systemd/logind.conf.d";
+
+/// Handles shutdowns until dropped. Returns at once if `shutdownGracePeriod` is zero.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let period = shared.host.settings.shutdown_grace_period;
+    if period.is_zero() {
+        return;
+    }
+    loop {
+        if let Err(error) = listen(&shared, period).await {
+            tracing::warn!(%error, "graceful node shutdown is unavailable");
+        }
+        tokio::time::sleep(RETRY_EVERY).await;
+    }
+}
+
+async fn listen(shared: &Shared, period: Duration) -> io::Result<()> {
+    let mut monitor = command("busctl")
+        .args(["monitor", "--system", "--json=short", "--match", SIGNAL])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut lines = BufReader::new(monitor.stdout.take().expect("stdout is piped")).lines();
+    allow_delay(period).await?;
+    let mut lock = Some(inhibit()?);
+    while let Some(line) = lines.next_line().await? {
+        let message: Value = serde_json::from_str(&line).unwrap_or_default();
+        let Some(begins) = message["payload"]["data"][0].as_bool() else { continue };
+        shared.host.shutting_down.store(begins, Ordering::Relaxed);
+        shared.host.status_changed.notify_one();
+        if begins {
+            tracing::info!("the machine is shutting down, terminating pods");
+            let critical = shared.host.settings.shutdown_grace_period_critical_pods;
+            terminate(shared, period.saturating_sub(critical), |pod| !is_critical(pod)).await;
+            terminate(shared, critical, is_critical).await;
+            lock = None;
+        } else if lock.is_none() {
+            lock = Some(inhibit()?);
+        }
+    }
+    Err(io::Error::other("the system bus closed the connection"))
+}
+
+/// Takes the delay lock. `cat` exits when the pipe closes, so the lock cannot outlive the agent.
+fn inhibit() -> io::Result<Child> {
+    command("systemd-inhibit")
+        .args(["--what=shutdown", "--mode=delay", "--who=kijabi", "--why=Terminating pods", "cat"])
+        .stdin(Stdio::piped())
+        .spawn()
+}
+
+/// Raises logind's `InhibitDelayMaxSec` (5 s by default) to `period` until the next boot.
+async fn allow_delay(period: Duration) -> io::Result<()> {
+    let output = command("busctl")
+        .args(["get-property", "--system", "--json=short", "org.freedesktop.login1"])
+        .args(["/org/freedesktop/login1", "org.freedesktop.login1.Manager", "InhibitDelayMaxUSec"])
+        .output()
+        .await?;
+    let reply: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let Some(micros) = reply["data"].as_u64() else {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    };
+    if Duration::from_micros(micros) < period {
+        std::fs::create_dir_all(LOGIND_DROP_INS)?;
+        let text = format!("[Login]\nInhibitDelayMaxSec={}\n", period.as_secs());
+        // Sorts after the drop-in of unattended-upgrades, which sets 30 s.
+        std::fs::write(format!("{LOGIND_DROP_INS}/zz-kijabi.conf"), text)?;
+        command("systemctl").args(["kill", "--signal=HUP", "systemd-logind"]).status().await?;
+    }
+    Ok(())
+}
+
+/// Terminates the selected pods and waits for them for at most `period`.
+async fn terminate(shared: &Shared, period: Duration, selects: fn(&Pod) -> bool) {
+    let remaining = || shared.known.pods().into_iter().filter(|it| selects(it) && !has_ended(it));
+    for pod in remaining() {
+        let order = Order {
+            reason: "Terminated",
+            message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
+            is_disruption: true,
+            grace: crate::pod::grace_of(&pod).min(period),
+        };
+        shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+    }
+    let begun = kijabi_base::clock::now();
+    while begun.elapsed() < period && remaining().count() > 0 {
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}

@@ -1,0 +1,149 @@
+//! The parts of a security context that depend on the machine: AppArmor, seccomp files, user
+//! namespaces (KEP-127) and recursive read-only mounts (KEP-3857).
+// Differs from Kubernetes: the ID ranges of user namespaces are not read from /etc/subuid.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use parking_lot::Mutex;
+
+use super::worker::Worker;
+use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, USER_NAMESPACE_IDS};
+use crate::volume::Volumes;
+
+const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The file in a pod's directory that records the first host ID of its user namespace.
+const RANGE_FILE: &str = "userns";
+
+/// The AppArmor profile of a container: its own, the deprecated annotation's, or the pod's.
+pub(super) fn apparmor(pod: &Pod, wanted: &Wanted) -> Option<Profile> {
+    let own = wanted.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
+    let key = format!("{APPARMOR_ANNOTATION}{}", wanted.name);
+    let annotation = pod.metadata.annotations.as_ref().and_then(|it| it.get(&key));
+    if let (None, Some(text)) = (own, annotation) {
+        return Some(match text.strip_prefix("localhost/") {
+            Some(name) => Profile::Localhost(name.to_owned()),
+            None if text == "unconfined" => Profile::Unconfined,
+            None => Profile::RuntimeDefault,
+        });
+    }
+    let profile =
+        own.or_else(|| pod.spec.as_ref()?.security_context.as_ref()?.app_armor_profile.as_ref())?;
+    Some(match profile.type_.as_str() {
+        "Localhost" => Profile::Localhost(profile.localhost_profile.clone().unwrap_or_default()),
+        "Unconfined" => Profile::Unconfined,
+        _ => Profile::RuntimeDefault,
+    })
+}
+
+impl Worker {
+    async fn handler_features(&self, pod: &Pod) -> Result<HandlerFeatures, String> {
+        let handler = self.runtime_handler(pod).await?;
+        Ok(self.shared.host.features.handlers.get(&handler).copied().unwrap_or_default())
+    }
+
+    /// The first host ID of the pod's user namespace, if it asks for one.
+    ///
+    /// Fails unless the runtime declares support: an old one would silently ignore the request.
+    pub(super) async fn user_namespace(&self, pod: &Pod) -> Result<Option<u32>, String> {
+        let is_wanted = pod.spec.as_ref().is_some_and(|it| it.host_users == Some(false));
+        let Some(volumes) = self.shared.volumes.as_ref().filter(|_| is_wanted) else {
+            return Ok(None);
+        };
+        if !self.handler_features(pod).await?.user_namespaces {
+            return Err(
+                "can't set `spec.hostUsers: false`, runtime does not support user namespaces"
+                    .to_owned(),
+            );
+        }
+        allocate_range(volumes, &self.uid).map(Some)
+    }
+
+    /// Completes a container's specification with what depends on this machine.
+    pub(super) async fn confine(
+        &self,
+        pod: &Pod,
+        wanted: &Wanted,
+        spec: &mut ContainerSpec,
+    ) -> Result<(), String> {
+        let host = &self.shared.host;
+        spec.sharing.user_namespace = self.user_namespace(pod).await?;
+        let of_pod = pod.spec.as_ref().and_then(|it| it.security_context.as_ref());
+        let has_seccomp = of_pod.is_some_and(|it| it.seccomp_profile.is_some())
+            || wanted.security_context.as_ref().is_some_and(|it| it.seccomp_profile.is_some());
+        if let Profile::Localhost(file) = &mut spec.security.seccomp {
+            *file = format!("{}/seccomp/{file}", host.kubelet_dir.display());
+        } else if host.settings.seccomp_default && !has_seccomp {
+            spec.security.seccomp = Profile::RuntimeDefault;
+        }
+        for asked in wanted.volume_mounts.iter().flatten() {
+            let Some(mode @ ("Enabled" | "IfPossible")) = asked.recursive_read_only.as_deref()
+            else {
+                continue;
+            };
+            let is_possible = self.handler_features(pod).await?.recursive_read_only;
+            if mode == "Enabled" && !is_possible {
+                return Err(format!(
+                    "volume {:?} requested recursive read-only mode, but it is not supported by the runtime",
+                    asked.name
+                ));
+            }
+            for mount in spec.mounts.iter_mut().filter(|it| it.container == asked.mount_path) {
+                mount.recursive_read_only = is_possible;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives a pod a range of host IDs that no other pod has. It is freed with the pod's directory.
+fn allocate_range(volumes: &Volumes, uid: &str) -> Result<u32, String> {
+    static ALLOCATING: Mutex<()> = Mutex::new(());
+    let _guard = ALLOCATING.lock();
+    let recorded = |uid: &str| -> Option<u32> {
+        std::fs::read_to_string(volumes.pod_folder(uid).join(RANGE_FILE)).ok()?.parse().ok()
+    };
+    if let Some(first) = recorded(uid) {
+        return Ok(first);
+    }
+    let taken: BTreeSet<u32> = volumes.uids().iter().filter_map(|uid| recorded(uid)).collect();
+    // Range 0 is the host's own.
+    let mut ranges = (1..u32::MAX / USER_NAMESPACE_IDS).map(|index| index * USER_NAMESPACE_IDS);
+    let first = ranges.find(|it| !taken.contains(it)).ok_or("no user namespace range is free")?;
+    volumes.write_file(uid, RANGE_FILE, &first.to_string(), 0o600).map_err(|it| it.to_string())?;
+    Ok(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::containerd::Paths;
+    use crate::pod::plan::all_containers;
+
+    #[test]
+    fn id_ranges_are_stable_disjoint_and_reused() {
+        let data = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(&Paths::new(data.path()), "node", data.path().join("kubelet"));
+        let allocate = |uid| allocate_range(&volumes, uid).unwrap();
+        assert_eq!(["a", "b", "a"].map(allocate), [65_536, 131_072, 65_536]);
+        std::fs::remove_dir_all(volumes.pod_folder("a")).unwrap();
+        assert_eq!(allocate("c"), 65_536);
+    }
+
+    #[test]
+    fn the_most_specific_apparmor_profile_wins() {
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"annotations": {format!("{APPARMOR_ANNOTATION}b"): "localhost/old"}},
+            "spec": {
+                "securityContext": {"appArmorProfile": {"type": "Localhost", "localhostProfile": "pod"}},
+                "containers": [
+                    {"name": "a", "securityContext": {"appArmorProfile": {"type": "Unconfined"}}},
+                    {"name": "b"}, {"name": "c"}]}}))
+        .unwrap();
+        let profiles: Vec<_> = all_containers(&pod).filter_map(|it| apparmor(&pod, it)).collect();
+        let local = |name: &str| Profile::Localhost(name.to_owned());
+        assert_eq!(profiles, [Profile::Unconfined, local("old"), local("pod")]);
+    }
+}

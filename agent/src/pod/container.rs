@@ -1,0 +1,172 @@
+//! Assembles a container's specification: its environment, mounts and devices.
+
+use futures::FutureExt as _;
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMount};
+
+use super::env::{self, Objects};
+use super::fields::Around;
+use super::worker::Worker;
+use super::{PodError, files, resources, spec};
+use crate::runtime::{ContainerSpec, Image, Mount};
+use crate::volume::{Places, blocking, sub_path};
+
+impl Worker {
+    /// Gathers everything that the runtime needs to create a container.
+    pub(super) async fn container_spec(
+        &self,
+        pod: &Pod,
+        wanted: &Wanted,
+        attempt: u32,
+        around: &Around,
+        image: &Image,
+    ) -> Result<ContainerSpec, PodError> {
+        let failed = |message: String| PodError::new("CreateContainerConfigError", message);
+        let host = &self.shared.host;
+        let objects = self.objects(pod, wanted).await?;
+        let env = env::build(pod, wanted, around, &objects)?;
+        let mounts = self.mounts(pod, wanted, attempt, around, &env).await?;
+        let memory_total = host.machine.memory_bytes as i64;
+        let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
+        let mut spec = spec::container(pod, wanted, prepared)?;
+        spec.cdi_devices = self.cdi_devices(pod, wanted)?;
+        spec.huge_pages = resources::huge_pages(host, |name| {
+            resources::effective(pod, wanted, name).1.unwrap_or(0)
+        });
+        self.confine(pod, wanted, &mut spec).await.map_err(failed)?;
+        if let Some(volumes) = &self.shared.volumes {
+            host.devices.attach(volumes, pod, wanted, &mut spec).await.map_err(failed)?;
+        }
+        Ok(spec)
+    }
+
+    /// The ConfigMaps, Secrets and services a container's environment refers to.
+    async fn objects(&self, pod: &Pod, wanted: &Wanted) -> Result<Objects, PodError> {
+        let mut objects = Objects::default();
+        // A simulated container runs nothing that would read its environment. References are
+        // resolved all the same: a missing ConfigMap holds the pod back as it does on a node.
+        if crate::static_pods::is_static(pod) {
+            // It does not wait for the API server, which may depend on it.
+            objects.services = self.services(pod).now_or_never().transpose()?.unwrap_or_default();
+        } else if self.shared.volumes.is_some() {
+            objects.services = self.services(pod).await?;
+        }
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let (config_maps, secrets) = env::references(wanted);
+        let failed = |error: crate::api::ApiError| {
+            PodError::new("CreateContainerConfigError", error.to_string())
+        };
+        for name in config_maps {
+            let found = self.shared.source.config_map(namespace, &name).await.map_err(failed)?;
+            objects.config_maps.insert(name, found);
+        }
+        for name in secrets {
+            let found = self.shared.source.secret(namespace, &name).await.map_err(failed)?;
+            objects.secrets.insert(name, found);
+        }
+        Ok(objects)
+    }
+
+    async fn services(
+        &self,
+        pod: &Pod,
+    ) -> Result<Vec<std::sync::Arc<k8s_openapi::api::core::v1::Service>>, PodError> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let failed = |error: crate::api::ApiError| {
+            PodError::new("CreateContainerConfigError", error.to_string())
+        };
+        let links = pod.spec.as_ref().and_then(|it| it.enable_service_links).unwrap_or(true);
+        // The API's own service is always announced; the others only if the pod wants links.
+        let mut services = self.shared.source.services("default").await.map_err(failed)?;
+        services.retain(|it| it.metadata.name.as_deref() == Some("kubernetes"));
+        if links {
+            let own = self.shared.source.services(namespace).await.map_err(failed)?;
+            if namespace == "default" {
+                services.clear();
+            }
+            services.extend(own);
+        }
+        services.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        Ok(services)
+    }
+
+    async fn mounts(
+        &self,
+        pod: &Pod,
+        wanted: &Wanted,
+        attempt: u32,
+        around: &Around,
+        env: &[(String, String)],
+    ) -> Result<Vec<Mount>, PodError> {
+        let Some(volumes) = &self.shared.volumes else { return Ok(Vec::new()) };
+        let failed = |message: String| PodError::new("CreateContainerConfigError", message);
+        let mut mounts = Vec::new();
+        for (index, mount) in wanted.volume_mounts.iter().flatten().enumerate() {
+            let host = self.mount_source(&wanted.name, index, mount, &self.places, env).await;
+            let host = host.map_err(failed)?;
+            mounts.push(Mount {
+                container: mount.mount_path.clone(),
+                host: host.display().to_string(),
+                readonly: mount.read_only.unwrap_or_default()
+                    || spec::is_read_only(pod, &mount.name),
+                propagation: spec::propagation(mount.mount_propagation.as_deref()),
+                ..Mount::default()
+            });
+        }
+        let file = |name: String, content: &str, mode: u32| {
+            let written = volumes.write_file(&self.uid, &name, content, mode);
+            written.map(|path| path.display().to_string()).map_err(|it| failed(it.to_string()))
+        };
+        let mut own = |path: &str, host: String| {
+            if !mounts.iter().any(|mount| mount.container == path) {
+                let container = path.to_owned();
+                mounts.push(Mount { container, host, ..Mount::default() });
+            }
+        };
+        let host_network = pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
+        let hosts = if host_network {
+            files::host_network_hosts(
+                pod,
+                &std::fs::read_to_string("/etc/hosts").unwrap_or_default(),
+            )
+        } else {
+            files::hosts(pod, around.pod_ips.first().map(String::as_str), &self.shared.node)
+        };
+        own("/etc/hosts", file("etc-hosts".to_owned(), &hosts, 0o644)?);
+        let log = wanted.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
+        let message = format!("containers/{}/{attempt}", wanted.name);
+        own(log, file(message, "", 0o666)?);
+        Ok(mounts)
+    }
+
+    /// The path on the host behind one volume mount.
+    async fn mount_source(
+        &self,
+        container: &str,
+        index: usize,
+        mount: &VolumeMount,
+        places: &Places,
+        env: &[(String, String)],
+    ) -> Result<std::path::PathBuf, String> {
+        let place = places
+            .get(&mount.name)
+            .ok_or_else(|| format!("volume {:?} is not mounted", mount.name))?
+            .clone();
+        let expression = mount.sub_path_expr.as_deref().filter(|it| !it.is_empty());
+        let sub = match expression {
+            Some(expression) => Some(env::expand_strictly(expression, env)?),
+            None => mount.sub_path.clone().filter(|it| !it.is_empty()),
+        };
+        let (Some(sub), Some(volumes)) = (sub, &self.shared.volumes) else { return Ok(place) };
+        let target = volumes
+            .pod_folder(&self.uid)
+            .join("volume-subpaths")
+            .join(&mount.name)
+            .join(container)
+            .join(index.to_string());
+        blocking(move || {
+            sub_path::bind(&place, &sub, &target)?;
+            Ok(target)
+        })
+        .await
+    }
+}

@@ -1,0 +1,248 @@
+//! In-place resize (KEP-1287) and the pod cgroup.
+//!
+//! Resources pass through three stages: *desired* (the spec in the API), *allocated* (accepted by
+//! the dispatcher; workers only ever see this spec) and *actuated* (in force in the kernel and
+//! shown in the status). A restarted agent recovers the last two from the pod's status.
+
+use k8s_openapi::api::core::v1::{
+    Container as Wanted, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
+};
+
+use super::plan::all_containers;
+use super::worker::Worker;
+use super::{Local, resources};
+use crate::cgroups::Limits;
+use crate::events::Kind;
+use crate::runtime::{Observed, RunState};
+use crate::stats::cgroup::Groups;
+use crate::time;
+
+pub(super) const PENDING: &str = "PodResizePending";
+pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// The resources that one run of a container has in force.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Actuated {
+    declared: ResourceRequirements,
+    /// Request and effective limit, which may come from the pod level.
+    cpu: (Option<i64>, Option<i64>),
+    memory: (Option<i64>, Option<i64>),
+}
+
+impl Actuated {
+    pub(super) fn of(pod: &Pod, wanted: &Wanted) -> Self {
+        Self {
+            declared: wanted.resources.clone().unwrap_or_default(),
+            cpu: resources::effective(pod, wanted, "cpu"),
+            memory: resources::effective(pod, wanted, "memory"),
+        }
+    }
+}
+
+/// A worker's progress in applying its pod's resources.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// What was last written to the pod cgroup.
+    cgroup: Option<Limits>,
+    /// The pod-level resources in force.
+    pod_level: Option<ResourceRequirements>,
+    is_active: bool,
+    pub(super) error: Option<String>,
+}
+
+/// Whether two versions of a pod ask for different resources.
+pub(super) fn differs(one: &Pod, other: &Pod) -> bool {
+    let mut pairs = all_containers(one).zip(all_containers(other));
+    resources::pod_level(one) != resources::pod_level(other)
+        || pairs.any(|(one, other)| one.resources != other.resources)
+}
+
+/// `pod` with the resources of `source`.
+pub(super) fn with_resources_of(pod: &Pod, source: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    let spec = pod.spec.get_or_insert_default();
+    spec.resources = resources::pod_level(source).cloned();
+    let containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
+    for (container, source) in containers.zip(all_containers(source)) {
+        container.resources.clone_from(&source.resources);
+    }
+    pod
+}
+
+/// `pod` with the resources that its status reports as in force.
+pub(super) fn as_reported(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    let (Some(spec), Some(status)) = (&mut pod.spec, &pod.status) else { return pod };
+    if spec.resources.is_some() && status.resources.is_some() {
+        spec.resources.clone_from(&status.resources);
+    }
+    for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+        let mut all =
+            status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+        if let Some(it) = all.find(|it| it.name == container.name && it.resources.is_some()) {
+            container.resources.clone_from(&it.resources);
+        }
+    }
+    pod
+}
+
+/// Whether the run `id` must be replaced because a resource with `RestartContainer` changed.
+pub(super) fn needs_restart(pod: &Pod, wanted: &Wanted, id: &str, local: &Local) -> bool {
+    let Some(actuated) = local.actuated.get(id) else { return false };
+    let policies = wanted.resize_policy.iter().flatten();
+    policies.filter(|it| it.restart_policy == "RestartContainer").any(|it| {
+        let before = if it.resource_name == "cpu" { actuated.cpu } else { actuated.memory };
+        before != resources::effective(pod, wanted, &it.resource_name)
+    })
+}
+
+/// Fills in the resources of a container status; `running` is the id of its running instance.
+pub(super) fn describe(
+    status: &mut ContainerStatus,
+    wanted: &Wanted,
+    running: Option<&str>,
+    local: &Local,
+) {
+    let allocated = wanted.resources.clone().unwrap_or_default();
+    status.allocated_resources.clone_from(&allocated.requests);
+    let actuated = running.and_then(|id| local.actuated.get(id));
+    status.resources = Some(actuated.map_or(allocated, |it| it.declared.clone()));
+}
+
+impl Worker {
+    /// Brings the pod cgroup and the running containers to the allocated resources.
+    pub(super) async fn actuate(&mut self, pod: &Pod, observed: &Observed) {
+        self.local.actuated.retain(|id, _| observed.containers.iter().any(|it| it.id == *id));
+        let mut outdated = Vec::new();
+        for (index, wanted) in all_containers(pod).enumerate() {
+            let run = observed.latest(&wanted.name).filter(|it| it.state == RunState::Running);
+            let Some(run) = run else { continue };
+            let actuated = self.local.actuated.entry(run.id.clone()).or_insert_with(|| {
+                let reported = as_reported(pod);
+                Actuated::of(&reported, all_containers(&reported).nth(index).unwrap_or(wanted))
+            });
+            if *actuated != Actuated::of(pod, wanted) {
+                outdated.push((wanted, run.id.as_str()));
+            }
+        }
+        let target = resources::pod_limits(pod, &self.shared.host);
+        let cgroup_changes = self.resize.cgroup.as_ref().is_some_and(|it| *it != target);
+        if !self.resize.is_active && (cgroup_changes || !outdated.is_empty()) {
+            self.resize.is_active = true;
+            self.shared.events.pod(pod, Kind::Normal, "ResizeStarted", "Pod resize started");
+        }
+        let result = self.apply_resources(pod, &outdated, target).await;
+        match &result {
+            Ok(true) => {
+                self.resize.pod_level = resources::pod_level(pod).cloned();
+                if std::mem::take(&mut self.resize.is_active) {
+                    self.shared.events.pod(
+                        pod,
+                        Kind::Normal,
+                        "ResizeCompleted",
+                        "Pod resize completed",
+                    );
+                }
+            }
+            Err(error) if self.resize.error.is_none() => {
+                let reason =
+                    if self.resize.is_active { "ResizeError" } else { "FailedCreatePodContainer" };
+                self.shared.events.pod(pod, Kind::Warning, reason, error);
+            }
+            _ => {}
+        }
+        self.resize.error = result.err();
+    }
+
+    /// Returns false if a container still has to be restarted, which the plan does.
+    async fn apply_resources(
+        &mut self,
+        pod: &Pod,
+        outdated: &[(&Wanted, &str)],
+        target: Limits,
+    ) -> Result<bool, String> {
+        let group = resources::cgroup(&self.shared.node.cgroup, pod);
+        if !outdated.is_empty() {
+            // Until all containers are resized the pod cgroup must fit both their old and new limits.
+            let current = self.resize.cgroup.clone().unwrap_or_default();
+            let wider = |a: Option<i64>, b: Option<i64>| Some(a?.max(b?));
+            let cpu_quota = wider(current.cpu_quota, target.cpu_quota);
+            let memory_bytes = wider(current.memory_bytes, target.memory_bytes);
+            self.set_cgroup(&group, Limits { cpu_quota, memory_bytes, ..target.clone() }).await?;
+        }
+        let mut is_complete = true;
+        for (wanted, id) in outdated {
+            if needs_restart(pod, wanted, id, &self.local) {
+                is_complete = false;
+                continue;
+            }
+            let actuated = Actuated::of(pod, wanted);
+            let what = format!("container {:?}", wanted.name);
+            check_usage(&format!("{group}/{id}"), actuated.memory.1, &what)?;
+            let limits =
+                resources::limits(pod, wanted, self.shared.host.machine.memory_bytes as i64);
+            self.shared.runtime.update_container(id, &limits).await.map_err(|it| it.to_string())?;
+            self.local.actuated.insert((*id).to_owned(), actuated);
+        }
+        if is_complete {
+            if self.resize.is_active {
+                check_usage(&group, target.memory_bytes, "pod")?;
+            }
+            self.set_cgroup(&group, target).await?;
+        }
+        Ok(is_complete)
+    }
+
+    async fn set_cgroup(&mut self, group: &str, limits: Limits) -> Result<(), String> {
+        if self.shared.volumes.is_some() && self.resize.cgroup.as_ref() != Some(&limits) {
+            let (host, group, limits) =
+                (self.shared.host.clone(), group.to_owned(), limits.clone());
+            // Lowering a memory limit blocks while the kernel reclaims pages.
+            crate::volume::blocking(move || host.cgroups.apply(&group, &limits)).await?;
+        }
+        self.resize.cgroup = Some(limits);
+        Ok(())
+    }
+
+    /// Adds the resize conditions and pod-level resources to the status computed for `pod`.
+    pub(super) fn describe_resize(&self, pod: &Pod, status: &mut PodStatus) {
+        status.resources.clone_from(&self.resize.pod_level);
+        status.allocated_resources = resources::pod_level(pod).and_then(|it| it.requests.clone());
+        let mut add = |kind: &str, reason: Option<&str>, message: Option<String>| {
+            let mut before = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+            let since =
+                before.find(|it| it.type_ == kind).and_then(|it| it.last_transition_time.clone());
+            status.conditions.get_or_insert_default().push(PodCondition {
+                type_: kind.to_owned(),
+                status: "True".to_owned(),
+                reason: reason.map(str::to_owned),
+                message,
+                last_transition_time: since.or_else(|| Some(time::time(time::now()))),
+                observed_generation: pod.metadata.generation,
+                ..PodCondition::default()
+            });
+        };
+        if let Some((reason, message)) = self.pending_resize.clone() {
+            add(PENDING, Some(reason), Some(message));
+        }
+        if self.resize.is_active {
+            add(
+                IN_PROGRESS,
+                self.resize.error.as_ref().map(|_| "Error"),
+                self.resize.error.clone(),
+            );
+        }
+    }
+}
+
+/// Refuses a memory limit that would get the cgroup's processes OOM-killed right away.
+fn check_usage(group: &str, limit: Option<i64>, what: &str) -> Result<(), String> {
+    let used = Groups::default().usage(group).map_or(0, |it| it.working_set_bytes as i64);
+    match limit {
+        // The usage is left out: a message that changes would be written to the API on each retry.
+        Some(limit) if limit < used => Err(format!(
+            "cannot decrease memory limits: attempting to set {what} memory limit ({limit}) below current usage"
+        )),
+        _ => Ok(()),
+    }
+}

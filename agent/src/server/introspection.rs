@@ -1,0 +1,117 @@
+//! What the agent reports about itself: `/pods`, `/configz`, `/metrics` and `/metrics/probes`.
+
+use std::fmt::Write as _;
+
+use http::{HeaderValue, Response, StatusCode, header};
+use kube::ResourceExt as _;
+use serde_json::json;
+
+use super::figures::{JSON, PROMETHEUS};
+use super::{Body, text};
+use crate::KUBELET_VERSION;
+use crate::limits::{LEASE_SECONDS, LOG_BYTES_MAX, LOG_FILES_MAX};
+use crate::pod::Shared;
+use crate::quantity::binary;
+use crate::runtime::RunState;
+
+fn document(content_type: HeaderValue, body: String) -> Response<Body> {
+    let mut response = text(StatusCode::OK, body);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
+}
+
+pub(super) fn pods(shared: &Shared) -> Response<Body> {
+    let list = json!({
+        "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": shared.known.pods(),
+    });
+    document(JSON, list.to_string())
+}
+
+/// The settings in effect, in the shape of a `KubeletConfiguration`.
+pub(super) fn configuration(shared: &Shared) -> Response<Body> {
+    let mut config = json!(shared.host.settings);
+    for (field, value) in [
+        ("apiVersion", json!("kubelet.config.k8s.io/v1beta1")),
+        ("kind", json!("KubeletConfiguration")),
+        ("authentication", json!({"anonymous": {"enabled": false}, "webhook": {"enabled": true}})),
+        ("authorization", json!({"mode": "Webhook"})),
+        ("cgroupDriver", json!("cgroupfs")),
+        ("cgroupsPerQOS", json!(true)),
+        ("clusterDNS", json!(shared.node.cluster_dns)),
+        ("clusterDomain", json!(shared.node.cluster_domain)),
+        ("containerLogMaxFiles", json!(LOG_FILES_MAX)),
+        ("containerLogMaxSize", json!(binary(LOG_BYTES_MAX as i64))),
+        ("maxPods", json!(shared.node.pods_max)),
+        ("nodeLeaseDurationSeconds", json!(LEASE_SECONDS)),
+    ] {
+        config[field] = value;
+    }
+    document(JSON, json!({"kubeletconfig": config}).to_string())
+}
+
+/// Appends a metric family; each sample is its labels, without braces, and its value.
+fn family(out: &mut String, name: &str, help: &str, samples: &[(String, u64)]) {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    for (labels, value) in samples {
+        let labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
+        let _ = writeln!(out, "{name}{labels} {value}");
+    }
+}
+
+pub(super) async fn metrics(shared: &Shared) -> Response<Body> {
+    let pods = match shared.runtime.list().await {
+        Ok(pods) => pods,
+        Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    };
+    let running =
+        pods.values().filter(|pod| pod.observed.sandboxes.iter().any(|it| it.ready)).count();
+    let states = [
+        ("created", RunState::Created),
+        ("running", RunState::Running),
+        ("exited", RunState::Exited),
+        ("unknown", RunState::Unknown),
+    ];
+    let containers = states.map(|(name, state)| {
+        let all = pods.values().flat_map(|pod| &pod.observed.containers);
+        (format!("container_state={name:?}"), all.filter(|it| it.state == state).count() as u64)
+    });
+    let mut out = String::new();
+    family(
+        &mut out,
+        "kubelet_node_name",
+        "Name of this node",
+        &[(format!("node={:?}", shared.node.name), 1)],
+    );
+    family(
+        &mut out,
+        "kubelet_running_pods",
+        "Pods with a ready sandbox",
+        &[(String::new(), running as u64)],
+    );
+    family(&mut out, "kubelet_running_containers", "Containers by state", &containers);
+    family(
+        &mut out,
+        "kubernetes_build_info",
+        "Kubernetes version",
+        &[(format!("git_version={KUBELET_VERSION:?}"), 1)],
+    );
+    document(PROMETHEUS, out)
+}
+
+pub(super) fn probes(shared: &Shared) -> Response<Body> {
+    let mut samples = Vec::new();
+    for pod in shared.known.pods() {
+        let (uid, namespace) = (pod.uid().unwrap_or_default(), pod.namespace().unwrap_or_default());
+        let of_pod = format!("namespace={namespace:?},pod={:?},pod_uid={uid:?}", pod.name_any());
+        for ((container, kind, good), count) in shared.known.probe_counts(&uid) {
+            let result = if good { "successful" } else { "failed" };
+            let labels =
+                format!("container={container:?},{of_pod},probe_type={kind:?},result={result:?}");
+            samples.push((labels, count));
+        }
+    }
+    let mut out = String::new();
+    family(&mut out, "prober_probe_total", "Probe runs by result", &samples);
+    document(PROMETHEUS, out)
+}

@@ -1,0 +1,172 @@
+//! Mirror pods: read-only copies in the API of this node's static pods and of the control plane
+//! components that share the agent's process. Deleting one only gets it created again.
+// Differs from Kubernetes: the mirror pods of control plane components have no container behind
+// them, so `kubectl logs`, `exec` and `top` have nothing to show.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use kube::api::{Api, PostParams};
+use kube::{Resource as _, ResourceExt as _};
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::{bind, is_static};
+use crate::api::{ApiError, PodChange};
+use crate::pod::status::is_ready;
+use crate::pod::{NodeContext, Shared};
+use crate::time;
+
+const MIRROR: &str = "kubernetes.io/config.mirror";
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+const RETRY_EVERY: Duration = Duration::from_secs(5);
+
+pub(crate) fn is_mirror(pod: &Pod) -> bool {
+    pod.annotations().contains_key(MIRROR)
+}
+
+/// This node's mirror pods as the pod watch shows them; `None` until the first list.
+#[derive(Default)]
+pub(crate) struct Mirrors(Mutex<Option<Vec<Arc<Pod>>>>);
+
+impl Mirrors {
+    pub(crate) fn observe(&self, change: &PodChange) {
+        let mut mirrors = self.0.lock();
+        match change {
+            PodChange::Listed(pods) => {
+                *mirrors =
+                    Some(pods.iter().filter(|it| is_mirror(it)).cloned().map(Arc::new).collect());
+            }
+            PodChange::Applied(pod) | PodChange::Deleted(pod) => {
+                let mirrors = mirrors.get_or_insert_default();
+                mirrors.retain(|it| it.metadata.uid != pod.metadata.uid);
+                if is_mirror(pod) && matches!(change, PodChange::Applied(_)) {
+                    mirrors.push(Arc::new(Pod::clone(pod)));
+                }
+            }
+        }
+    }
+
+    /// Whether the node has a mirror pod of this name.
+    pub(crate) fn contains(&self, namespace: &str, name: &str) -> bool {
+        let is_named = |it: &Arc<Pod>| {
+            it.metadata.namespace.as_deref() == Some(namespace) && it.name_any() == name
+        };
+        self.0.lock().iter().flatten().any(is_named)
+    }
+}
+
+/// Keeps the mirror pods up to date until dropped.
+pub(crate) async fn publish(
+    shared: Arc<Shared>,
+    client: kube::Client,
+    components: Vec<&'static str>,
+) {
+    let components: Vec<_> =
+        components.iter().map(|name| Arc::new(component(name, &shared.node))).collect();
+    let mut publisher = Publisher { shared, client, sent: BTreeMap::new() };
+    let mut wait = SYNC_EVERY;
+    loop {
+        tokio::time::sleep(std::mem::replace(&mut wait, SYNC_EVERY)).await;
+        let Some(mirrors) = publisher.shared.host.mirrors.0.lock().clone() else { continue };
+        let mut sources = publisher.shared.known.pods();
+        sources.retain(|pod| is_static(pod));
+        sources.extend_from_slice(&components);
+        publisher.sent.retain(|uid, _| mirrors.iter().any(|it| it.metadata.uid == *uid));
+        let mut results = Vec::new();
+        for mirror in &mirrors {
+            let position = sources
+                .iter()
+                .position(|it| it.metadata.uid.as_ref() == mirror.annotations().get(MIRROR));
+            let source = position.map(|at| sources.swap_remove(at));
+            results.push(publisher.update(mirror, source.as_deref()).await);
+        }
+        for source in &sources {
+            results.push(publisher.create(source).await);
+        }
+        for result in results {
+            if let Err(ApiError::Other(error) | ApiError::NotFound(error)) = result {
+                tracing::warn!(error, "cannot update a mirror pod");
+                wait = RETRY_EVERY;
+            }
+        }
+    }
+}
+
+struct Publisher {
+    shared: Arc<Shared>,
+    client: kube::Client,
+    /// The status last written, by UID of the mirror pod.
+    sent: BTreeMap<Option<String>, PodStatus>,
+}
+
+impl Publisher {
+    fn api(&self, pod: &Pod) -> Api<Pod> {
+        Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default())
+    }
+
+    async fn create(&self, source: &Pod) -> Result<(), ApiError> {
+        // Without their Node the garbage collector would delete them as fast as they are created.
+        let nodes = Api::<Node>::all(self.client.clone());
+        let owner = nodes.get(&self.shared.node.name).await?.controller_owner_ref(&());
+        let mut mirror = Pod { status: None, ..source.clone() };
+        let hash = mirror.metadata.uid.take().unwrap_or_default();
+        mirror.annotations_mut().insert(MIRROR.to_owned(), hash);
+        mirror.owner_references_mut().extend(owner);
+        self.api(source).create(&PostParams::default(), &mirror).await?;
+        Ok(())
+    }
+
+    /// Copies the status of `source`, or deletes a mirror that is orphaned or terminating.
+    async fn update(&mut self, mirror: &Pod, source: Option<&Pod>) -> Result<(), ApiError> {
+        let (name, uid) = (mirror.name_any(), mirror.uid());
+        let Some(source) = source.filter(|_| mirror.metadata.deletion_timestamp.is_none()) else {
+            let namespace = mirror.namespace().unwrap_or_default();
+            return self
+                .shared
+                .source
+                .delete_pod(&namespace, &name, &uid.unwrap_or_default())
+                .await;
+        };
+        let Some(status) = &source.status else { return Ok(()) };
+        let is_overwritten = mirror.status.as_ref().is_some_and(is_ready) != is_ready(status);
+        if is_overwritten || self.sent.get(&uid) != Some(status) {
+            let updated = Pod { status: Some(status.clone()), ..mirror.clone() };
+            self.api(mirror).replace_status(&name, &PostParams::default(), &updated).await?;
+            self.sent.insert(uid, status.clone());
+        }
+        Ok(())
+    }
+}
+
+/// The pod that stands for an in-process component. The process exits when any component does, so
+/// it is running for as long as this agent is.
+fn component(name: &str, node: &NodeContext) -> Pod {
+    let (image, now) = (concat!("kijabi:", env!("CARGO_PKG_VERSION")), time::time(time::now()));
+    let conditions =
+        ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"]
+            .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": now}));
+    let pod: Pod = serde_json::from_value(json!({
+        "metadata": {
+            "name": name, "namespace": "kube-system",
+            "labels": {"component": name, "tier": "control-plane"},
+        },
+        "spec": {
+            "hostNetwork": true, "priorityClassName": "system-node-critical",
+            "containers": [{"name": name, "image": image}],
+        },
+        "status": {
+            "phase": "Running", "startTime": now, "conditions": conditions,
+            "hostIP": node.ip, "hostIPs": [{"ip": node.ip}],
+            "podIP": node.ip, "podIPs": [{"ip": node.ip}],
+            "containerStatuses": [{
+                "name": name, "image": image, "imageID": "", "ready": true, "started": true,
+                "restartCount": 0, "state": {"running": {"startedAt": now}},
+            }],
+        },
+    }))
+    .expect("the literal above is a pod");
+    Pod { status: pod.status.clone(), ..bind(pod, &node.name) }
+}

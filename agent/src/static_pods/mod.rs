@@ -1,0 +1,180 @@
+//! Static pods: pods defined by manifest files on the node. They run without an API server.
+//!
+//! A static pod's UID is the hash of its manifest, so editing the file replaces the pod.
+
+mod mirror;
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Toleration};
+use serde_json::Value;
+
+pub(crate) use self::mirror::{Mirrors, is_mirror, publish};
+use crate::limits::MANIFEST_BYTES_MAX;
+use crate::pod::plan::{all_containers, app_containers};
+
+const HASH: &str = "kubernetes.io/config.hash";
+
+/// Whether a pod comes from a manifest file. An API client cannot forge this: it does not choose
+/// the UID, and its pods have a resource version.
+pub(crate) fn is_static(pod: &Pod) -> bool {
+    let hash = pod.metadata.annotations.as_ref().and_then(|it| it.get(HASH));
+    pod.metadata.resource_version.is_none() && hash.is_some() && hash == pod.metadata.uid.as_ref()
+}
+
+/// The manifest files last read: their text and the last valid pod of each.
+#[derive(Default)]
+pub(crate) struct Manifests(BTreeMap<PathBuf, (String, Option<Arc<Pod>>)>);
+
+impl Manifests {
+    /// The pods that `directory` defines. A file that turns invalid keeps its previous pod.
+    pub(crate) fn scan(&mut self, directory: &Path, node: &str) -> Vec<Arc<Pod>> {
+        match std::fs::read_dir(directory) {
+            Ok(entries) => {
+                let visible = entries
+                    .flatten()
+                    .filter(|it| !it.file_name().to_string_lossy().starts_with('.'));
+                let files: Vec<_> = visible.map(|it| it.path()).filter(|it| it.is_file()).collect();
+                self.0.retain(|path, _| files.contains(path));
+                for path in files {
+                    self.read(&path, node);
+                }
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => self.0.clear(),
+            Err(error) => tracing::debug!(%error, "cannot list the static pod manifests"),
+        }
+        self.0.values().filter_map(|(_, pod)| pod.clone()).collect()
+    }
+
+    fn read(&mut self, path: &Path, node: &str) {
+        let mut text = String::new();
+        let read = std::fs::File::open(path)
+            .and_then(|it| it.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+        let (known, pod) = self.0.entry(path.to_owned()).or_default();
+        if read.is_ok() && *known != text {
+            match parse(&text, node) {
+                Ok(parsed) => *pod = Some(Arc::new(parsed)),
+                Err(error) => tracing::error!(file = %path.display(), error, "invalid static pod"),
+            }
+            *known = text;
+        }
+    }
+}
+
+fn parse(text: &str, node: &str) -> Result<Pod, String> {
+    if text.len() as u64 >= MANIFEST_BYTES_MAX {
+        return Err("the file is too large".to_owned());
+    }
+    let mut value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    quote_quantities(&mut value, false);
+    let pod: Pod = serde_json::from_value(value).map_err(|error| error.to_string())?;
+    validate(&pod)?;
+    Ok(bind(pod, node))
+}
+
+/// Turns `cpu: 0.5` into the string that a typed pod needs.
+fn quote_quantities(value: &mut Value, is_quantity: bool) {
+    match value {
+        Value::Number(number) if is_quantity => *value = number.to_string().into(),
+        Value::Array(items) => items.iter_mut().for_each(|it| quote_quantities(it, false)),
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                let holds = matches!(key.as_str(), "limits" | "requests" | "sizeLimit" | "divisor");
+                quote_quantities(field, is_quantity || holds);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Checks what the agent relies on. The API server validates the rest on the mirror pod.
+fn validate(pod: &Pod) -> Result<(), String> {
+    if app_containers(pod).is_empty() {
+        return Err("spec.containers: Required value".to_owned());
+    }
+    let mut volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
+    let names = [pod.metadata.name.as_deref().unwrap_or_default()]
+        .into_iter()
+        .chain(pod.metadata.namespace.as_deref())
+        .chain(all_containers(pod).map(|it| it.name.as_str()))
+        .chain(volumes.clone().map(|it| it.name.as_str()));
+    for name in names {
+        let is_plain = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+        if !name.starts_with(is_plain) || !name.chars().all(|it| is_plain(it) || "-.".contains(it))
+        {
+            return Err(format!("{name:?} is not a lowercase RFC 1123 name"));
+        }
+    }
+    let mut from_env = all_containers(pod).map(crate::pod::env::references);
+    if from_env.any(|(maps, secrets)| !maps.is_empty() || !secrets.is_empty())
+        || pod.spec.as_ref().is_some_and(|it| it.service_account_name.is_some())
+        || volumes.any(|it| {
+            it.secret.is_some() || it.config_map.is_some() || it.persistent_volume_claim.is_some()
+        })
+    {
+        return Err("static pods may not reference API objects".to_owned());
+    }
+    Ok(())
+}
+
+/// Gives a manifest its identity on `node`.
+fn bind(mut pod: Pod, node: &str) -> Pod {
+    pod.status = None;
+    let spec = pod.spec.get_or_insert_default();
+    spec.node_name = Some(node.to_owned());
+    spec.tolerations.get_or_insert_default().push(Toleration {
+        operator: Some("Exists".to_owned()),
+        effect: Some("NoExecute".to_owned()),
+        ..Toleration::default()
+    });
+    let hash =
+        crate::image::hex_sha256(serde_json::json!(pod).to_string().as_bytes())[..32].to_owned();
+    let given = std::mem::take(&mut pod.metadata);
+    let mut annotations = given.annotations.unwrap_or_default();
+    annotations.insert(HASH.to_owned(), hash.clone());
+    annotations.insert("kubernetes.io/config.source".to_owned(), "file".to_owned());
+    pod.metadata.name = given.name.map(|name| format!("{name}-{node}"));
+    pod.metadata.namespace = given.namespace.or_else(|| Some("default".to_owned()));
+    pod.metadata.labels = given.labels;
+    pod.metadata.annotations = Some(annotations);
+    pod.metadata.uid = Some(hash);
+    pod
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEB: &str = "{kind: Pod, metadata: {name: web}, spec: {containers: [
+        {name: c, image: one, resources: {limits: {cpu: 0.5}}}]}}";
+
+    #[test]
+    fn only_a_valid_change_replaces_the_pod() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut manifests = Manifests::default();
+        let mut scan = |text: &str| {
+            std::fs::write(directory.path().join("web.yaml"), text).unwrap();
+            manifests.scan(directory.path(), "w1").remove(0)
+        };
+        let first = scan(WEB);
+        assert_eq!(first.metadata.name.as_deref(), Some("web-w1"));
+        assert!(is_static(&first));
+        assert_eq!(scan(&format!("# A comment.\n{WEB}")), first);
+        assert_eq!(scan("{"), first);
+        assert_ne!(scan(&WEB.replace("one", "two")).metadata.uid, first.metadata.uid);
+    }
+
+    #[test]
+    fn unsafe_manifests_are_rejected() {
+        for (from, to) in [
+            ("name: c", "name: ../c"),
+            ("kind: Pod", "kind: Job"),
+            ("image: one", "envFrom: [{secretRef: {name: s}}]"),
+        ] {
+            assert!(parse(&WEB.replace(from, to), "w1").is_err(), "{to}");
+        }
+    }
+}
