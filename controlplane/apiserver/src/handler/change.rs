@@ -301,7 +301,7 @@ fn check_version(call: &Call, stored: &Stored, new: &mut Value) -> Result<(), Ap
         "" | "0" => {
             let field = "metadata.resourceVersion";
             let error = FieldError::invalid(field, &0.into(), "must be specified for an update");
-            Err(call.invalid(&call.name, &[error]))
+            Err(ApiError::invalid(call.kind.group, call.kind.plural, &call.name, &[error]))
         }
         given => match super::options::resource_version(given) {
             Ok(_) => Err(ApiError::modified(call.resource(), &call.name)),

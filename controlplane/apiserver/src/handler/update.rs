@@ -1,7 +1,7 @@
 //! PUT: the object, its status or a namespace's finalizers.
 //!
 //! Owns: nothing but the way from the body to the change. Must not know: how a change is stored. A
-//! newcomer's trap: a PUT may create the object for a few kinds (leases, endpoints).
+//! newcomer's trap: a PUT may create the object for a few kinds (such as leases).
 
 use http::StatusCode;
 use serde_json::Value;

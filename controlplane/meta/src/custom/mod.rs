@@ -200,6 +200,8 @@ impl Strategy for Custom {
     fn prepare_create(&self, object: &mut Value) {
         if self.has_status {
             object.drop_field("status");
+            // A default status, as the Gateway API has, is there from the start.
+            self.default(object);
         }
         objectmeta::set(object, "generation", 1.into());
     }

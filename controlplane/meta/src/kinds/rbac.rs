@@ -30,6 +30,10 @@ pub struct Binding {
 }
 
 impl Strategy for Role {
+    fn may_create_on_update(&self) -> bool {
+        true
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for (index, rule) in object.list("rules").iter().enumerate() {
@@ -96,6 +100,10 @@ fn policy_rule(rule: &Value, in_namespace: bool, path: &str) -> Vec<FieldError> 
 }
 
 impl Strategy for Binding {
+    fn may_create_on_update(&self) -> bool {
+        true
+    }
+
     fn default(&self, object: &mut Value) {
         object.child("roleRef").default_text("apiGroup", GROUP);
         for subject in object.items_mut("subjects") {

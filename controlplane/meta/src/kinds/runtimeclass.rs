@@ -20,6 +20,10 @@ use crate::kind::Strategy;
 pub struct RuntimeClass;
 
 impl Strategy for RuntimeClass {
+    fn may_create_on_update(&self) -> bool {
+        true
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = check::dns_label("handler", object.text("handler"));
         let overhead = json!({"limits": object.get_or_null("overhead").get_or_null("podFixed")});

@@ -22,6 +22,10 @@ use crate::kind::Strategy;
 pub struct Service;
 
 impl Strategy for Service {
+    fn may_create_on_update(&self) -> bool {
+        true
+    }
+
     fn default(&self, object: &mut Value) {
         let spec = object.child("spec");
         spec.default_text("sessionAffinity", "None");
