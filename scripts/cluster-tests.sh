@@ -61,6 +61,7 @@ case ${1:-} in
     up) down; up ;;
     down) down ;;
     exec) on_master "${@:2}" ;;
+    tool) PATH="$(dirname "$KIJABI_BINARY"):$PATH" python3 -m "tools.$2" "${@:3}" ;;
     format) "$packages/bin/ruff" format -q --exclude '*.md' && "$packages/bin/ruff" check -q --fix ;;
     lint) "$packages/bin/ruff" format -q --exclude '*.md' --check && "$packages/bin/ruff" check -q ;;
     *)
