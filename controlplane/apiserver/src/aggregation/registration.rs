@@ -102,7 +102,7 @@ impl Registration {
 /// The objects of what is served, by name.
 fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
-    for kind in kinds.kinds() {
+    for kind in kinds.kinds().iter().filter(|kind| kind.group != GROUP) {
         let (group, version) = (kind.group, kind.version);
         let name = format!("{version}.{group}");
         let is_custom = kind.custom.is_some();

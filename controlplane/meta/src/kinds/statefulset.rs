@@ -38,8 +38,9 @@ impl Strategy for StatefulSet {
         let spec = object.child("spec");
         spec.default_text("podManagementPolicy", "OrderedReady");
         let strategy = spec.child("updateStrategy");
+        let has_settings = strategy.text("type").is_empty() || strategy.has("rollingUpdate");
         strategy.default_text("type", "RollingUpdate");
-        if strategy.text("type") == "RollingUpdate" {
+        if has_settings && strategy.text("type") == "RollingUpdate" {
             strategy.child("rollingUpdate").default_to("partition", 0);
         }
         let policy = spec.child("persistentVolumeClaimRetentionPolicy");
@@ -80,6 +81,10 @@ impl Strategy for StatefulSet {
                 claim_spec(claim.get_or_null("spec"), &path)
             })
             .collect();
+        let service = object.get_or_null("spec").text("serviceName");
+        if !service.is_empty() {
+            errors.extend(check::dns_label("spec.serviceName", service));
+        }
         errors.extend(all_but_claims(object));
         errors
     }
