@@ -302,7 +302,7 @@ const FAILURES_TO_TELL: u32 = 4;
 /// Feeds a watcher's events into `cache`. A whole relist is put in at once.
 pub async fn follow<K, S>(name: &'static str, events: S, cache: Arc<Cache<K>>)
 where
-    K: Resource + 'static,
+    K: Resource + Clone + 'static,
     S: futures::Stream<Item = Result<Event<K>, watcher::Error>>,
 {
     pin_mut!(events);
@@ -312,17 +312,14 @@ where
     while let Some(event) = events.next().await {
         match event {
             Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(mut object)) => {
-                object.meta_mut().managed_fields = None;
-                listed.push(object);
-            }
+            Ok(Event::InitApply(object)) => listed.push(compact(object)),
             Ok(Event::InitDone) => {
                 failures = 0;
                 cache.replace(std::mem::take(&mut listed));
             }
             Ok(Event::Apply(object)) => {
                 failures = 0;
-                cache.upsert(object);
+                cache.upsert(compact(object));
             }
             Ok(Event::Delete(object)) => cache.remove(&Key::of(&object)),
             Err(error) => {
@@ -339,6 +336,13 @@ where
         }
         held.set(cache.len());
     }
+}
+
+/// A decoded list has room for four items at least, and a Volume or Container takes kilobytes. The
+/// lists of a clone have no spare room.
+fn compact<K: Resource + Clone>(mut object: K) -> K {
+    object.meta_mut().managed_fields = None;
+    object.clone()
 }
 
 /// The wait before attempt `failures + 1`: doubling, and spread so that clients do not march in step.

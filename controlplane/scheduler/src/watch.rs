@@ -93,7 +93,9 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
     follow!("scheduler-volumes", volumes);
     follow!("scheduler-storageclasses", classes);
     follow!("scheduler-csinodes", csi_nodes);
-    follow!("scheduler-pods", pods);
+    let unfinished =
+        watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+    spawn_watch("scheduler-pods", Api::all(client.clone()), unfinished, pods.clone(), term.clone());
     tokio::select! {
         () = term.wait() => {}
         _ = async {
