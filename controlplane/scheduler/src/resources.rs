@@ -108,9 +108,26 @@ impl Resources {
     }
 }
 
-/// What `pod` asks for.
+/// What `pod` asks for, or what it still holds while a resize is pending (KEP-1287).
 pub fn requests_of(pod: &Pod) -> Resources {
-    pod.spec.as_ref().map(|spec| effective(spec, requests_of_container)).unwrap_or_default()
+    let mut requests =
+        pod.spec.as_ref().map(|spec| effective(spec, requests_of_container)).unwrap_or_default();
+    let mut held = Resources::default();
+    for amounts in actuated(pod) {
+        held.add(&Resources::from_amounts(Some(amounts)));
+    }
+    requests.raise_to(&held);
+    requests
+}
+
+/// Whether the node has changed the requests of a pod's containers.
+pub(crate) fn was_resized(old: &Pod, new: &Pod) -> bool {
+    actuated(old).next().is_some() && actuated(old).ne(actuated(new))
+}
+
+fn actuated(pod: &Pod) -> impl Iterator<Item = &Amounts> {
+    let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    statuses.filter_map(|one| one.resources.as_ref()?.requests.as_ref())
 }
 
 /// What `pod` counts for in scores: as asked, and an assumed amount where nothing is asked.
@@ -229,5 +246,15 @@ mod tests {
         sum.add(&gpus(3));
         sum.subtract(&gpus(1));
         assert_eq!((sum.scalar("example.com/gpu"), sum.scalar("other")), (4, 0));
+    }
+
+    #[test]
+    fn a_pod_that_shrinks_holds_its_room_until_the_node_has_resized_it() {
+        let [old, new] = ["2", "1"].map(|cpu| {
+let mut pod = crate::testing::pod_object("p", serde_json::json!({"cpu": "1"}));
+let status = serde_json::json!({"containerStatuses": [{"resources": {"requests": {"cpu": cpu}}}]});
+pod.status = serde_json::from_value(status).unwrap(); pod });
+        assert_eq!((requests_of(&old).cpu_millis, requests_of(&new).cpu_millis), (2_000, 1_000));
+        assert!(was_resized(&old, &new) && !was_resized(&new, &new));
     }
 }

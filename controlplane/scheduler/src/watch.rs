@@ -155,6 +155,7 @@ fn matters(change: &Change<Pod>) -> bool {
         (Some(old), Some(new)) => {
             old.spec != new.spec
                 || old.metadata.labels != new.metadata.labels
+                || crate::resources::was_resized(old, new)
                 || claims_of(old).ne(claims_of(new))
         }
         _ => true,
