@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::Cache;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Error;
 use crate::api::Kube;
@@ -29,6 +29,9 @@ use crate::stats::Stats;
 
 /// Most simulated nodes in one process.
 pub const NODES_MAX: u32 = 10_000;
+
+/// Nodes that register at a time. All at once would open a connection each and beat in step.
+const REGISTERING_MAX: usize = 8;
 
 /// Simulated nodes to be run.
 #[derive(Clone)]
@@ -73,11 +76,13 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     // Simulated containers run nothing that would look for a service.
     let source = Arc::new(Kube::new(config.client.clone(), Cache::new(&[])));
     let nodes = futures::stream::FuturesUnordered::new();
+    let registering = Arc::new(Semaphore::new(REGISTERING_MAX));
     for index in 0..config.count {
+        let Ok(turn) = registering.clone().acquire_owned().await else { break };
         let (config, addresses, shutdown) = (config.clone(), addresses.clone(), shutdown.clone());
         let source = source.clone();
         nodes.push(kijabi_base::tasks::spawn("hollow-node", async move {
-            node(&config, index, addresses, source, shutdown).await;
+            node(&config, index, turn, addresses, source, shutdown).await;
         }));
     }
     nodes.for_each(|_| async {}).await;
@@ -87,6 +92,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
 async fn node(
     config: &Config,
     index: u32,
+    turn: OwnedSemaphorePermit,
     addresses: Addresses,
     source: Arc<Kube>,
     shutdown: Shutdown,
@@ -137,7 +143,7 @@ async fn node(
     };
     tokio::select! {
         () = shutdown.wait() => return,
-        _ = heartbeat.register() => {}
+        _ = heartbeat.register() => drop(turn),
     }
     tokio::join!(heartbeat.run(shutdown.clone()), crate::pod::run(shared, shutdown));
 }

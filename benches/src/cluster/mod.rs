@@ -23,8 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::Report;
 use self::roles::Roles;
-use crate::load::Common;
 use crate::load::args::duration;
+use crate::load::{Common, limits};
 
 /// Label and taint of a run's hollow nodes; the value is the run's name. They keep the run's pods
 /// off real nodes, and other pods off the hollow ones.
@@ -71,7 +71,8 @@ pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
         "--nodes=0 needs --kubeconfig"
     );
     let _ = rustls::crypto::ring::default_provider().install_default();
-    crate::load::limits::raise(options.nodes)?;
+    // The hollow nodes inherit the limit. Each has a watch and up to three requests in flight.
+    limits::raise(options.nodes * 2).or_else(|_| limits::raise(options.nodes))?;
     let mut terminate = signal(SignalKind::terminate())?;
     let roles = Roles::new(options, &common.server_pid)?;
     let name = format!("bench-{:06x}", rng::below(1 << 24));
