@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
 };
 
 /// Keeps a claim that the scheduler allocated until the controller has deallocated it.
@@ -49,6 +49,11 @@ pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&PodResourceClaim, ClaimNam
 /// `status.allocation`.
 pub fn allocation_of(claim: &ResourceClaim) -> Option<&AllocationResult> {
     claim.status.as_ref()?.allocation.as_ref()
+}
+
+/// `status.allocation.devices.results`.
+pub fn devices_of(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    allocation_of(claim).and_then(|it| it.devices.as_ref()?.results.as_deref()).unwrap_or_default()
 }
 
 /// `status.reservedFor`.

@@ -217,6 +217,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     bootstrapsigner::start(&context.account("bootstrap-signer"));
     csrapproving::start(&context.account("certificate-controller"));
     csrcleaner::start(&context.account("certificate-controller"));
+    tainteviction::devices::start(&context.account("device-taint-eviction-controller"));
     resourceclaim::start(&context.account("resource-claim-controller"));
     if let Some(signing) = &options.cluster_signing {
         csrsigning::start(&context.account("certificate-controller"), signing);

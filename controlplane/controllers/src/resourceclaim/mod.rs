@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use kijabi_client::cache::IndexFn;
-use kijabi_client::resource_claims::{claims_of, consumers_of};
+use kijabi_client::resource_claims::{claims_of, consumers_of, devices_of};
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::ResourceClaims;
@@ -37,11 +37,16 @@ impl fmt::Display for Work {
 impl Watched for ResourceClaim {
     const NAME: &'static str = "controllers-resourceclaims";
 
-    /// `pod` (uids of the owner and the consumers).
-    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[("pod", |claim| {
-        let consumers = consumers_of(claim).iter().map(|consumer| consumer.uid.clone());
-        consumers.chain(controller_uid(claim)).collect()
-    })];
+    /// `pod` (uids of the owner and the consumers), `pool` (driver/pool of each device).
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
+        ("pod", |claim| {
+            let consumers = consumers_of(claim).iter().map(|consumer| consumer.uid.clone());
+            consumers.chain(controller_uid(claim)).collect()
+        }),
+        ("pool", |claim| {
+            devices_of(claim).iter().map(|it| format!("{}/{}", it.driver, it.pool)).collect()
+        }),
+    ];
 }
 
 impl Watched for ResourceClaimTemplate {

@@ -3,6 +3,7 @@
 //! Owns: when which pod goes. Must not know: who taints nodes. A newcomer's trap: the time a pod may
 //! stay runs from when the taint was put on the node, not from when this controller started.
 
+pub(crate) mod devices;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -109,17 +110,21 @@ impl TaintEviction {
     async fn evict(&self, key: &Key, pod: &Pod) -> Result<(), Error> {
         let message = format!("Marking for deletion Pod {key}");
         self.events.note(pod, EventType::Normal, "TaintManagerEviction", "", message);
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let status = json!({"status": {"conditions": [{
-            "type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
-            "message": "Taint manager: deleting due to NoExecute taint",
-            "lastTransitionTime": now_time()}]}});
-        let params = PatchParams::default();
-        ignore_not_found(api.patch_status(&key.name, &params, &Patch::Strategic(status)).await)?;
-        let same = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
-        ignore_not_found(
-            api.delete(&key.name, &DeleteParams::default().preconditions(same)).await,
-        )?;
-        Ok(())
+        delete(&self.client, pod, "DeletionByTaintManager", "Taint manager").await
     }
+}
+
+/// Marks a pod as a `DisruptionTarget` and deletes it.
+async fn delete(client: &Client, pod: &Pod, reason: &str, manager: &str) -> Result<(), Error> {
+    let key = Key::of(pod);
+    let api: Api<Pod> = Api::namespaced(client.clone(), &key.namespace);
+    let status = json!({"status": {"conditions": [{
+        "type": "DisruptionTarget", "status": "True", "reason": reason,
+        "message": format!("{manager}: deleting due to NoExecute taint"),
+        "lastTransitionTime": now_time()}]}});
+    let params = PatchParams::default();
+    ignore_not_found(api.patch_status(&key.name, &params, &Patch::Strategic(status)).await)?;
+    let same = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
+    ignore_not_found(api.delete(&key.name, &DeleteParams::default().preconditions(same)).await)?;
+    Ok(())
 }

@@ -1,0 +1,143 @@
+//! Evicts pods whose allocated devices have a NoExecute taint that their claim does not tolerate, or
+//! not any longer (KEP-5055). The rules are those of node taints.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice};
+use k8s_openapi::jiff::Timestamp;
+use kijabi_client::cache::IndexFn;
+use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::resource_claims::{consumers_of, devices_of};
+use kijabi_client::time::now;
+use kijabi_client::{Cache, Key, WorkQueue};
+use kube::Client;
+use parking_lot::Mutex;
+
+use super::plan::{Fate, plan};
+use crate::caches::Watched;
+use crate::pods::is_active;
+use crate::worker::{Error, Reconcile};
+use crate::{Context, limits, worker};
+
+struct DeviceTaintEviction {
+    client: Client,
+    pods: Arc<Cache<Pod>>,
+    claims: Arc<Cache<ResourceClaim>>,
+    slices: Arc<Cache<ResourceSlice>>,
+    /// By claim, for taints without `timeAdded`.
+    first_seen: Mutex<BTreeMap<Key, Timestamp>>,
+    events: Recorder,
+}
+
+impl Watched for ResourceSlice {
+    const NAME: &'static str = "controllers-resourceslices";
+
+    /// `pool` (driver/pool).
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[("pool", |it| vec![pool_of(it)])];
+}
+
+fn pool_of(slice: &ResourceSlice) -> String {
+    format!("{}/{}", slice.spec.driver, slice.spec.pool.name)
+}
+
+/// Starts the controller.
+pub(crate) fn start(context: &Context) {
+    let caches = context.inputs();
+    let queue = Arc::new(WorkQueue::<Key>::new());
+    let (claims, slices) = (caches.of::<ResourceClaim>(), caches.of::<ResourceSlice>());
+    claims.feed(&queue);
+    let (to, all) = (queue.clone(), claims.clone());
+    slices.subscribe(move |change| {
+        for claim in all.indexed("pool", &pool_of(change.latest())) {
+            to.add(Key::of(&*claim));
+        }
+    });
+    let controller = Arc::new(DeviceTaintEviction {
+        client: context.client.clone(),
+        pods: caches.of::<Pod>(),
+        claims,
+        slices,
+        first_seen: Mutex::default(),
+        events: context.recorder(DeviceTaintEviction::NAME),
+    });
+    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+}
+
+impl Reconcile for DeviceTaintEviction {
+    type Key = Key;
+    const NAME: &'static str = "device-taint-eviction-controller";
+
+    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let claim = self.claims.get(key).unwrap_or_default();
+        let seen = self.first_seen.lock().get(key).copied().unwrap_or_else(now);
+        let stays = devices_of(&claim).iter().filter_map(|device| {
+            match plan(&tolerations(device), &self.taints(device), seen, now()) {
+                Fate::Stays => None,
+                Fate::StaysFor(wait) => Some(wait),
+                Fate::Goes => Some(Duration::ZERO),
+            }
+        });
+        let Some(wait) = stays.min() else {
+            self.first_seen.lock().remove(key);
+            return Ok(None);
+        };
+        self.first_seen.lock().insert(key.clone(), seen);
+        if !wait.is_zero() {
+            return Ok(Some(wait));
+        }
+        let mut again = None;
+        for consumer in consumers_of(&claim).iter().filter(|it| it.resource == "pods") {
+            let pod = self.pods.get(&Key::new(&key.namespace, &consumer.name));
+            match pod.filter(|pod| pod.metadata.uid.as_ref() == Some(&consumer.uid)) {
+                Some(pod) if is_active(&pod) => self.evict(&pod).await?,
+                Some(_) => {}
+                // Either the pod appears in the cache or its reservation is removed.
+                None => again = Some(Duration::from_secs(1)),
+            }
+        }
+        Ok(again)
+    }
+}
+
+impl DeviceTaintEviction {
+    /// The device's NoExecute taints in the latest generation of its pool.
+    fn taints(&self, device: &DeviceRequestAllocationResult) -> Vec<Taint> {
+        let slices = self.slices.indexed("pool", &format!("{}/{}", device.driver, device.pool));
+        let latest = slices.iter().map(|slice| slice.spec.pool.generation).max();
+        slices
+            .iter()
+            .filter(|slice| Some(slice.spec.pool.generation) == latest)
+            .flat_map(|slice| slice.spec.devices.iter().flatten())
+            .filter(|published| published.name == device.device)
+            .flat_map(|published| published.taints.clone().unwrap_or_default())
+            .filter(|taint| taint.effect == "NoExecute")
+            .map(|it| Taint {
+                effect: it.effect,
+                key: it.key,
+                time_added: it.time_added,
+                value: it.value,
+            })
+            .collect()
+    }
+
+    async fn evict(&self, pod: &Pod) -> Result<(), Error> {
+        let (reason, message) = ("DeviceTaintManagerEviction", "Marking for deletion".to_owned());
+        self.events.note(pod, EventType::Normal, reason, "", message);
+        super::delete(&self.client, pod, "DeletionByDeviceTaintManager", "Device Taint manager")
+            .await
+    }
+}
+
+fn tolerations(device: &DeviceRequestAllocationResult) -> Vec<Toleration> {
+    let all = device.tolerations.iter().flatten().cloned().map(|it| Toleration {
+        effect: it.effect,
+        key: it.key,
+        operator: it.operator,
+        toleration_seconds: it.toleration_seconds,
+        value: it.value,
+    });
+    all.collect()
+}
