@@ -48,5 +48,6 @@ pub const SCORES: &[(&str, i64, PrepareScore)] = &[
     ("NodeResourcesBalancedAllocation", 1, node_resources_balanced::prepare_score),
     ("PodTopologySpread", 2, pod_topology_spread::score::prepare),
     ("InterPodAffinity", 2, inter_pod_affinity::score::prepare),
+    ("DynamicResources", 2, dynamic_resources::prepare_score),
     ("ImageLocality", 1, image_locality::prepare_score),
 ];

@@ -2,8 +2,7 @@
 //!
 //! `inventory.rs` holds the devices, `allocator.rs` chooses among them, `bind.rs` writes the result.
 //!
-//! Differs from Kubernetes: device taints only prevent allocation and evict no pod, and nodes are not
-//! scored by which alternative of `firstAvailable` they satisfy.
+//! Differs from Kubernetes: the search is bounded by steps and devices, not by time.
 
 mod allocator;
 pub(crate) mod bind;
@@ -25,7 +24,7 @@ pub use self::inventory::Devices;
 use self::inventory::{Assignment, Inventory};
 use self::request::Request;
 use crate::cluster::{Cluster, Slot};
-use crate::framework::{Filter, Plugin, Reason, Refusal, View};
+use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
 use crate::limits;
 use crate::node::Node;
 use crate::pod::PodInfo;
@@ -52,6 +51,13 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     }
     let failed = |error: String| PodClaims { error: error.into(), ..PodClaims::default() };
     Some(Box::new(PodClaims::of(pod, &cluster.devices).unwrap_or_else(failed)))
+}
+
+/// The score, if a request of the pod has alternatives (KEP-4816).
+pub fn prepare_score(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+    let claims = PodClaims::of(pod, &cluster.devices).ok()?;
+    let has_choice = claims.requests.iter().any(|request| request.0.len() > 1);
+    has_choice.then(|| Box::new(claims) as Box<dyn Score>)
 }
 
 /// Allocates the pod's claims on the chosen node. The devices count as in use from now on.
@@ -141,5 +147,25 @@ impl Filter for PodClaims {
 
     fn error(&self) -> Option<&str> {
         self.error.get().map(String::as_str)
+    }
+}
+
+impl Score for PodClaims {
+    /// One point for each alternative that is listed after the one that the node satisfies.
+    fn score(&self, view: View<'_>, slot: Slot) -> i64 {
+        let allocations = self.allocate(view.node(slot)).unwrap_or_default();
+        let points = self.requests.iter().filter_map(|Request(alternatives)| {
+            let allocation = allocations.get(alternatives.first()?.claim)?;
+            let results = allocation.devices.as_ref()?.results.as_ref()?;
+            alternatives
+                .iter()
+                .rev()
+                .position(|it| results.iter().any(|one| one.request == it.name))
+        });
+        i64::try_from(points.sum::<usize>()).unwrap_or(0)
+    }
+
+    fn normalize(&self, scores: &mut [i64]) {
+        normalize_to_highest(scores, false);
     }
 }

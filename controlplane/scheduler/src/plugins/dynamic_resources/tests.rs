@@ -93,3 +93,16 @@ fn a_hopeless_search_ends_and_a_failing_selector_is_reported() {
     let refused = allocate(&mut world, exactly(json!({"selectors": [selector]}))).unwrap_err();
     assert!(refused.contains("CEL runtime error: no such key: fast"), "{refused}");
 }
+
+#[test]
+fn a_busier_node_wins_if_it_has_the_preferred_alternative() {
+    let mut world = world(on_buses([0, 0]));
+    let slice = json!({"spec": {"driver": "gpu.io", "nodeName": "a", "devices": [{"name": "d"}],
+        "pool": {"name": "a", "generation": 1, "resourceSliceCount": 1}}});
+    world.cluster.devices.set_slice(Key::new("", "a"), Some(Arc::new(from_value(slice).unwrap())));
+    world.cluster.place(pod("busy", json!({"cpu": "2"})), "b");
+    let alternative = |name, count| json!({"name": name, "deviceClassName": "any", "count": count});
+    let request =
+        json!({"name": "r", "firstAvailable": [alternative("l", 2), alternative("s", 1)]});
+    assert_eq!(allocate(&mut world, json!({"requests": [request]})).unwrap(), "r/l=d0 r/l=d1");
+}
