@@ -118,6 +118,16 @@ impl PodControl {
         count: usize,
         pod: impl Fn(usize) -> Pod,
     ) -> Result<(), String> {
+        self.create_while(owner, count, |number| Some(pod(number))).await
+    }
+
+    /// Like [`Self::create`], but ends early once `pod` returns none because the owner was deleted.
+    pub(crate) async fn create_while<O: Resource<DynamicType = ()>>(
+        &self,
+        owner: &O,
+        count: usize,
+        pod: impl Fn(usize) -> Option<Pod>,
+    ) -> Result<(), String> {
         let key = Key::of(owner);
         self.expectations.expect_creations(&key, count);
         let made = slow_start(count, |number| self.create_one(owner, pod(number))).await;
@@ -133,8 +143,9 @@ impl PodControl {
     async fn create_one<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
-        pod: Pod,
+        pod: Option<Pod>,
     ) -> Result<(), String> {
+        let pod = pod.ok_or("the owner was deleted")?;
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
         match self.api(owner).create(&PostParams::default(), &pod).await {
             Ok(made) => {

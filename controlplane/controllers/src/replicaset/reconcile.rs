@@ -79,7 +79,14 @@ impl<O: Replicated> ReplicaSets<O> {
             Step::Create(count) => {
                 let template = set.spec.as_ref().and_then(|spec| spec.template.clone());
                 let pod = pod_of(owner, template.unwrap_or_default());
-                let made = self.control.create(owner, count, |_| pod.clone()).await;
+                let next = |_| {
+                    let current = self.cache.get(&Key::of(owner))?;
+                    let meta = current.meta();
+                    let is_alive =
+                        meta.uid == owner.meta().uid && meta.deletion_timestamp.is_none();
+                    is_alive.then(|| pod.clone())
+                };
+                let made = self.control.create_while(owner, count, next).await;
                 made.err().map(Failure::Create)
             }
             Step::Delete(pods) => self.control.delete(owner, pods).await.err().map(Failure::Delete),
