@@ -76,24 +76,8 @@ impl Definitions {
             object = json!({});
         }
         object["type"] = "object".into();
-        let mut metadata = self.meta("ObjectMeta");
-        if self.style == Style::V3 {
-            // Clients ignore a description beside a bare reference.
-            metadata = json!({ "allOf": [metadata] });
-        }
-        for (field, mut value) in [
-            ("apiVersion", json!({ "type": "string" })),
-            ("kind", json!({ "type": "string" })),
-            ("metadata", metadata),
-        ] {
-            if object.get("properties").is_none() {
-                object["properties"] = json!({});
-            }
-            if let Some(text) = descriptions::of_field("", field) {
-                value["description"] = text.into();
-            }
-            object["properties"][field] = value;
-        }
+        self.unfold(&mut object);
+        self.add_object_fields(&mut object);
         if self.style == Style::V2 {
             if object[PRESERVES_UNKNOWN] == true {
                 object = json!({ "type": "object" });
@@ -116,6 +100,52 @@ impl Definitions {
         });
         self.done.insert(name.into(), object);
         self.done.insert(format!("{name}List"), list);
+    }
+
+    /// Adds `apiVersion`, `kind` and `metadata` to the schema of a resource.
+    fn add_object_fields(&mut self, object: &mut Value) {
+        let mut metadata = self.meta("ObjectMeta");
+        if self.style == Style::V3 {
+            // Clients ignore a description beside a bare reference.
+            metadata = json!({ "allOf": [metadata] });
+        }
+        for (field, mut value) in [
+            ("apiVersion", json!({ "type": "string" })),
+            ("kind", json!({ "type": "string" })),
+            ("metadata", metadata),
+        ] {
+            if object.get("properties").is_none() {
+                object["properties"] = json!({});
+            }
+            if let Some(text) = descriptions::of_field("", field) {
+                value["description"] = text.into();
+            }
+            object["properties"][field] = value;
+        }
+    }
+
+    /// Spells out what Kubernetes' extensions imply, for clients that do not know them.
+    fn unfold(&mut self, schema: &mut Value) {
+        for (name, inner) in schema.as_object_mut().into_iter().flatten() {
+            match (name.as_str(), inner) {
+                ("properties", Value::Object(all)) => {
+                    all.values_mut().for_each(|it| self.unfold(it))
+                }
+                ("items" | "additionalProperties", inner) => self.unfold(inner),
+                _ => {}
+            }
+        }
+        if schema["x-kubernetes-int-or-string"] == true && schema["anyOf"].is_null() {
+            schema["anyOf"] = json!([{ "type": "integer" }, { "type": "string" }]);
+        }
+        let is_opaque = self.style == Style::V2 && schema[PRESERVES_UNKNOWN] == true;
+        if schema["x-kubernetes-embedded-resource"] == true && !is_opaque {
+            self.add_object_fields(schema);
+            let mut required = schema["required"].as_array().cloned().unwrap_or_default();
+            required.retain(|name| name != "kind" && name != "apiVersion");
+            required.extend(["kind", "apiVersion"].map(Value::from));
+            schema["required"] = required.into();
+        }
     }
 
     fn structure(&mut self, target: &'static Type) -> Value {
