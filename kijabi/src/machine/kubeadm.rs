@@ -195,6 +195,8 @@ fn kubelet(cluster: &Cluster) -> anyhow::Result<Value> {
         "healthzBindAddress": "127.0.0.1",
         "healthzPort": 10248,
         "rotateCertificates": true,
+        // The API servers verify a node's certificate, so a self-signed one would break logs and exec.
+        "serverTLSBootstrap": true,
         "staticPodPath": "/etc/kubernetes/manifests",
     }))
 }
