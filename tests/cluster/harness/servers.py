@@ -4,6 +4,7 @@ import base64
 import contextlib
 import http.server
 import json
+import random
 import socket
 import ssl
 import subprocess
@@ -17,8 +18,11 @@ from .wait import eventually
 
 
 def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+    """A port below the ephemeral range, so that no outgoing connection takes it before its server starts."""
+    for port in random.sample(range(12000, 30000), 100):
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise OSError("no free port")
 
 
 class Servers(contextlib.ExitStack):
@@ -132,6 +136,9 @@ class Servers(contextlib.ExitStack):
                     self.wfile.write(reply)
 
             do_GET = do_POST
+
+            def log_message(self, *_):
+                pass
 
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.ca)
         context.load_cert_chain(*self.certificate(name))

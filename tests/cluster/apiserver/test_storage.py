@@ -1,0 +1,95 @@
+"""The API server and its stores: TLS, failover, overrides and encryption at rest."""
+
+import base64
+import os
+import signal
+import subprocess
+
+import pytest
+
+from apiserver.support import named, refused
+from harness import eventually
+from harness.lab import run
+from harness.servers import stop
+
+
+def etcdctl(store, *arguments):
+    return run("etcdctl", "--endpoints=" + ",".join(store), *arguments)
+
+
+@pytest.mark.parametrize("program", [("kijabi", "store"), ("etcd", "--logger=zap")], ids=["kijabi", "etcd"])
+def test_fails_over_between_tls_members(servers, program):
+    members = servers.store(3, tls=True, program=program)
+    tls = [f"--etcd-cafile={servers.ca}", f"--etcd-certfile={servers.cert}", f"--etcd-keyfile={servers.key}"]
+    api = servers.apiserver(*tls, store=members)
+    events = api.configmaps.watch()
+    # Whichever member is in use is lost in one of the rounds.
+    for round, process in enumerate(members.values()):
+        stop(process)
+        body = named(f"m{round}", apiVersion="v1", kind="ConfigMap")
+        eventually(lambda: api.configmaps.patch(f"m{round}", body, "apply", fieldManager="test"))
+        assert next(events)[1]["metadata"]["name"] == f"m{round}"
+        servers.spawn(*process.args)
+
+
+def test_leaves_a_member_that_hangs(servers):
+    members = servers.store(3)
+    eventually(lambda: etcdctl(members, "endpoint", "status") and etcdctl(members, "put", "a", "b"))
+    api = servers.apiserver(store=members)
+    next(iter(members.values())).send_signal(signal.SIGSTOP)
+    eventually(lambda: api.request("GET", "/readyz"))
+    for number in range(10):
+        api.namespaces.create(named(f"n{number}"))
+    eventually(lambda: "n9" in api.namespaces.names())
+
+
+def test_refuses_a_store_of_another_authority(servers):
+    (url,) = servers.store(tls=True)
+    flags = [f"--etcd-servers={url}", f"--etcd-cafile={servers.certificate('other')[0]}"]
+    flags += [f"--cert-dir={servers.directory}/pki", "--secure-port=0", "--bind-address=127.0.0.1"]
+    log = servers.directory / "log"
+    with log.open("w") as output:
+        servers.spawn("kijabi", "apiserver", *flags, stdout=output, stderr=subprocess.STDOUT)
+    eventually(lambda: "invalid peer certificate" in log.read_text())
+
+
+def test_keeps_events_in_their_own_store(servers):
+    main, other = servers.store(), servers.store()
+    api = servers.apiserver("--store-servers-overrides=/events#" + ";".join(other), store=main)
+    watch = api.resource("events", "events.k8s.io/v1").watch()
+    for name in "ab":
+        api.events.create(named(name, involvedObject={"kind": "Pod", "namespace": "default", "name": "p"}))
+    assert next(watch)[1]["metadata"]["name"] == "a"
+    rest = api.events.get("", limit=1)["metadata"]["continue"]
+    assert api.events.names(**{"continue": rest}) == ["b"]
+    api.events.delete("a")
+    assert etcdctl(other, "get", "--prefix", "--keys-only", "/registry").split() == [
+        "/registry/events/default/b"
+    ]
+    assert "found 1 leases" in etcdctl(other, "lease", "list")
+    assert not etcdctl(main, "get", "--prefix", "/registry/events")
+
+    stop(*other.values())
+    api.configmaps.create(named("unaffected"))
+    with refused(500):
+        api.request("GET", "/readyz")
+
+
+def test_rotates_the_encryption_key(servers):
+    store = servers.store()
+    keys = {name: base64.b64encode(os.urandom(32)).decode() for name in ("old", "new")}
+
+    def start(*names):
+        provider = {"aesgcm": {"keys": [{"name": name, "secret": keys[name]} for name in names]}}
+        config = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
+        config["resources"] = [{"resources": ["secrets"], "providers": [provider]}]
+        return servers.apiserver("--encryption-provider-config=" + servers.file("keys", config), store=store)
+
+    def stored():
+        return etcdctl(store, "get", "--write-out=fields", "/registry/secrets/default/s")
+
+    secret = start("old").secrets.create(named("s", stringData={"password": "open sesame"}))
+    assert "k8s:enc:aesgcm:v1:old:" in stored() and "password" not in stored()
+    start("new", "old").secrets.update("s", lambda unchanged: None)
+    assert "k8s:enc:aesgcm:v1:new:" in stored()
+    assert start("new").secrets.list()[0]["data"] == secret["data"]
