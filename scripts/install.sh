@@ -5,7 +5,7 @@ declare -A packages=(
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static curl"
     [lint]="python3 python3-pip"
-    [test]="openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd"
+    [test]="openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon"
 )
 missing=()
 for group in "$@"; do

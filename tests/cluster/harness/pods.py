@@ -22,3 +22,9 @@ def pod(name, *containers, metadata=None, **spec):
 def condition(item, type):
     """The object's status condition of this type. Raises KeyError if there is none."""
     return {entry["type"]: entry for entry in item["status"]["conditions"]}[type]
+
+
+def container_status(pod, name="main"):
+    """The status of a container or init container. Raises KeyError if there is none."""
+    statuses = pod["status"]["containerStatuses"] + pod["status"].get("initContainerStatuses", [])
+    return {status["name"]: status for status in statuses}[name]

@@ -1,0 +1,160 @@
+"""Features that depend on the node's files and settings."""
+
+import json
+from pathlib import Path
+
+import pytest
+import requests
+import yaml
+from kubernetes.utils import parse_quantity
+
+from harness import condition, conformance, container, eventually, pod
+from harness.pods import container_status
+from harness.private_node import NAME
+
+SETTINGS = {
+    "allowedUnsafeSysctls": ["net.core.*"],
+    "crashLoopBackOff": {"maxContainerRestartPeriod": "1s"},
+    "systemReserved": {"cpu": "100m", "memory": "200Mi"},
+}
+
+
+def outcome(api, manifest):
+    """The status of a pod that runs to its end or is rejected."""
+    manifest["spec"]["restartPolicy"] = "Never"
+    name = api.pods.create(manifest)["metadata"]["name"]
+    return api.pods.wait(name, lambda p: p["status"]["phase"] in ("Succeeded", "Failed"))["status"]
+
+
+@conformance("should have monotonically increasing restart count")
+def test_restart_count_only_grows(node, solo):
+    probe = {"httpGet": {"port": 80, "path": "/healthz"}, "initialDelaySeconds": 1, "failureThreshold": 1}
+    watch, counts = solo.pods.watch(), [0]
+    solo.pods.create(pod("p", container("trap 'exit 0' TERM; httpd -f & wait", livenessProbe=probe)))
+    while counts[-1] < 5:
+        counts += [s["restartCount"] for s in next(watch)[1]["status"].get("containerStatuses", [])]
+    assert counts == sorted(counts) and set(counts) == set(range(6))
+    [logs] = node.agent.glob(f"log/pods/{solo.namespace}_*/main")
+    assert not (logs / "0.log").exists()
+
+
+def test_reservations_reduce_allocatable(solo):
+    status = solo.nodes.get(NAME)["status"]
+    capacity, allocatable = (
+        {k: parse_quantity(v) for k, v in status[s].items()} for s in ("capacity", "allocatable")
+    )
+    huge = sum(amount for name, amount in capacity.items() if name.startswith("hugepages-"))
+    assert capacity["cpu"] - allocatable["cpu"] == parse_quantity("100m")
+    assert capacity["memory"] - allocatable["memory"] - huge == parse_quantity("300Mi")
+
+
+def test_unsafe_sysctls_need_the_nodes_consent(solo):
+    def setting(name):
+        return pod(
+            name,
+            container(f"sysctl -n {name}"),
+            securityContext={"sysctls": [{"name": name, "value": "777"}]},
+        )
+
+    assert solo.run(setting("net.core.somaxconn")) == "777\n"
+    assert outcome(solo, setting("kernel.msgmax"))["reason"] == "SysctlForbidden"
+
+
+def test_local_seccomp_profile(node, solo):
+    profile = {
+        "defaultAction": "SCMP_ACT_ALLOW",
+        "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}],
+    }
+    (node.directory / "kubelet/seccomp").mkdir()
+    (node.directory / "kubelet/seccomp/no-mkdir.json").write_text(json.dumps(profile))
+    context = {"seccompProfile": {"type": "Localhost", "localhostProfile": "no-mkdir.json"}}
+    assert "not permitted" in solo.run(pod("p", container("! mkdir /tmp/x"), securityContext=context))
+
+
+def test_pod_does_not_run_without_its_apparmor_profile(solo):
+    solo.pods.create(
+        pod("p", securityContext={"appArmorProfile": {"type": "Localhost", "localhostProfile": "absent"}})
+    )
+    eventually(lambda: any("apparmor" in event["message"].lower() for event in solo.events.list()))
+    assert solo.pods.get("p")["status"]["phase"] in ("Pending", "Failed")
+
+
+def test_user_namespace_is_never_silently_dropped(solo):
+    script = "touch /v/file && cat /proc/self/uid_map && stat -c %u /v/file"
+    main = container(script, volumeMounts=[{"name": "v", "mountPath": "/v"}])
+    manifest = pod("p", main, hostUsers=False, volumes=[{"name": "v", "emptyDir": {}}])
+    handlers = solo.nodes.get(NAME)["status"].get("runtimeHandlers", [])
+    if any(handler["features"]["userNamespaces"] for handler in handlers):
+        assert solo.run(manifest).split() == ["0", "65536", "65536", "0"]
+    else:
+        solo.pods.create(manifest)
+        eventually(lambda: any("not support user namespaces" in e["message"] for e in solo.events.list()))
+
+
+def test_static_pod(node, solo):
+    def write(text):
+        script = f"echo {text} | tee /tmp/index.html; trap 'exit 0' TERM; httpd -f -p 8080 -h /tmp & wait"
+        file.write_text(
+            yaml.dump(pod("web", container(script), metadata={"namespace": solo.namespace}, hostNetwork=True))
+        )
+        eventually(lambda: requests.get("http://127.0.0.1:8080", timeout=5).text.strip() == text)
+
+    file, name = node.agent / "manifests/web.yaml", f"web-{NAME}"
+    file.parent.mkdir(exist_ok=True)
+    write("one")
+    mirror = solo.pods.wait_condition(name, "Ready")
+    assert mirror["metadata"]["ownerReferences"][0]["name"] == NAME
+    assert solo.logs(name) == solo.exec(name, "cat /tmp/index.html") == "one\n"
+
+    solo.pods.delete(name)
+    again = solo.pods.wait(
+        name, lambda p: p["metadata"]["uid"] != mirror["metadata"]["uid"] and container_status(p)
+    )
+    assert container_status(again)["containerID"] == container_status(mirror)["containerID"]
+    write("two")
+
+    # An agent without an API server adopts the pod and follows its manifest.
+    node.spawn("agent", f"--kubeconfig={solo.kubeconfig}", f"--data-dir={node.agent}", f"--node-name={NAME}")
+    write("three")
+    node.restart(**SETTINGS)
+    solo.pods.wait(name, lambda p: "three" in str(p["spec"]) and container_status(p)["ready"])
+    file.unlink()
+    solo.pods.wait_gone(name)
+    with pytest.raises(requests.ConnectionError):
+        requests.get("http://127.0.0.1:8080", timeout=5)
+
+
+def test_pending_resize_survives_a_restart(node, solo):
+    def asking(cpu):
+        return container(resources={"requests": {"cpu": cpu}})
+
+    solo.start(pod("p", asking("10m")))
+    solo.pods.patch("p/resize", {"spec": {"containers": [asking("9000")]}}, "strategic")
+    solo.pods.wait_condition("p", "PodResizePending")
+    node.restart(**SETTINGS)
+    solo.pods.patch("p", {"spec": {"activeDeadlineSeconds": 1000}})
+    status = container_status(
+        solo.pods.wait("p", lambda p: condition(p, "PodResizePending")["observedGeneration"] == 3)
+    )
+    assert (status["resources"], status["restartCount"]) == ({"requests": {"cpu": "10m"}}, 0)
+
+
+@pytest.fixture
+def huge_pages():
+    """Four more pages of 2 MiB in the machine's pool."""
+    pool = Path("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages")
+    before = int(pool.read_text())
+    pool.write_text(str(before + 4))
+    yield
+    pool.write_text(str(before))
+
+
+def test_huge_pages(node, solo, huge_pages):
+    node.restart(**SETTINGS)
+    main = container(
+        resources={"limits": {"hugepages-2Mi": "4Mi", "memory": "50Mi"}},
+        volumeMounts=[{"name": "v", "mountPath": "/v"}],
+    )
+    solo.start(pod("p", main, volumes=[{"name": "v", "emptyDir": {"medium": "HugePages"}}]))
+    assert "hugetlbfs" in solo.exec("p", "grep ' /v ' /proc/mounts")
+    solo.exec("p", f"fallocate -l {4 << 20} /v/within && ! fallocate -l {2 << 20} /v/beyond")

@@ -1,0 +1,127 @@
+"""Pods that abuse their node. Each abuse is bounded, and a neighbour must not notice it."""
+
+import socket
+
+import pytest
+
+from harness import condition, container, eventually, lab, pod
+from harness.pods import container_status
+from harness.private_node import NAME
+
+SETTINGS = {"podPidsLimit": 100}
+
+
+@pytest.fixture(autouse=True)
+def neighbour(node):
+    system = node.api.within("kube-system")
+    if "neighbour" not in system.pods.names():
+        system.serviceaccounts.wait("default")
+        system.start(pod("neighbour", priorityClassName="system-cluster-critical"))
+    yield
+    assert node.api.within("kube-system").exec("neighbour", "echo alive | cat") == "alive\n"
+    assert container_status(system.pods.get("neighbour"))["restartCount"] == 0
+    assert condition(node.api.nodes.get(NAME), "Ready")["status"] == "True"
+
+
+def wait_evicted(api, name):
+    return api.pods.wait(name, lambda pod: pod["status"]["reason"] == "Evicted")
+
+
+def test_forks_stop_at_the_pod_limit(solo):
+    solo.pods.create(
+        pod("p", container("(for i in $(seq 500); do sleep 600 & echo $i; done) 2>&1; exec sleep 600"))
+    )
+    eventually(lambda: "can't fork" in solo.logs("p"))
+    assert 50 < len(solo.logs("p").splitlines()) <= 100
+
+
+def test_memory_hog_is_killed(solo):
+    hog = container(
+        "sleep 1; exec dd if=/dev/zero of=/dev/null bs=200M count=1", resources={"limits": {"memory": "30Mi"}}
+    )
+    solo.pods.create(pod("p", hog, restartPolicy="Never"))
+    solo.pods.wait("p", lambda p: container_status(p)["state"]["terminated"]["reason"] == "OOMKilled")
+
+
+def test_log_flood_is_rotated_away(node, solo):
+    solo.start(
+        pod(
+            "p",
+            container("dd if=/dev/zero bs=1M count=200; touch /tmp/done; while sleep 1; do echo alive; done"),
+        )
+    )
+    eventually(lambda: solo.exec("p", "ls /tmp/done"))
+    [logs] = node.agent.glob(f"log/pods/{solo.namespace}_*/main")
+    eventually(lambda: sum(file.stat().st_size for file in logs.iterdir()) <= 60 << 20)
+    eventually(lambda: solo.logs("p", tailLines=1) == "alive\n")
+
+
+def test_disk_fillers_are_evicted(node, solo):
+    fill = "dd if=/dev/zero of=/tmp/file bs=1M count=20; sleep 600"
+    volumes = [{"name": "v", "emptyDir": {"sizeLimit": "5Mi"}}]
+    solo.pods.create(
+        pod("volume", container(fill, volumeMounts=[{"name": "v", "mountPath": "/tmp"}]), volumes=volumes)
+    )
+    solo.pods.create(pod("rootfs", container(fill, resources={"limits": {"ephemeral-storage": "5Mi"}})))
+    evicted = wait_evicted(solo, "volume")
+    assert 'EmptyDir volume "v" exceeds the limit' in evicted["status"]["message"]
+    assert not (node.agent / "pods" / evicted["metadata"]["uid"]).exists()
+    assert "ephemeral local storage" in wait_evicted(solo, "rootfs")["status"]["message"]
+
+
+def test_sockets_of_the_node_are_out_of_reach(node, solo):
+    runtime = node.agent / "containerd/c.sock"
+    link = container(
+        f"! grep c.sock /proc/net/unix && ln -s {runtime} /v/s",
+        "link",
+        volumeMounts=[{"name": "v", "mountPath": "/v"}],
+    )
+    thief = container(volumeMounts=[{"name": "v", "mountPath": "/s", "subPath": "s"}])
+    solo.pods.create(pod("p", thief, initContainers=[link], volumes=[{"name": "v", "emptyDir": {}}]))
+    solo.pods.wait("p", lambda p: "not within volume" in container_status(p)["state"]["waiting"]["message"])
+
+
+def test_absurd_limits_do_not_stop_the_agent(solo):
+    greedy = container(resources={"limits": {"cpu": "9P", "memory": "7Ei"}})
+    solo.pods.create(pod("p", greedy, greedy | {"name": "other"}, nodeName=NAME))
+    solo.pods.wait("p", lambda p: p["status"]["reason"] == "OutOfcpu")
+
+
+@pytest.mark.parametrize(
+    "signal, pressure, resource",
+    [
+        ("pid.available", "PIDPressure", "pids"),
+        ("nodefs.available", "DiskPressure", "ephemeral-storage"),
+        ("memory.available", "MemoryPressure", "memory"),
+    ],
+)
+def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure, resource):
+    node.restart(evictionHard={signal: "99.999%"})
+    solo.pods.create(pod("p", nodeName=NAME))
+    evicted = wait_evicted(solo, "p")
+    assert f"The node was low on resource: {resource}." in evicted["status"]["message"]
+    assert condition(evicted, "DisruptionTarget")["reason"] == "TerminationByKubelet"
+    solo.nodes.wait_condition(NAME, pressure)
+
+
+def test_disk_pressure_removes_unused_images(node):
+    def ctr(*arguments):
+        return lab.run("ctr", "-a", node.agent / "containerd/c.sock", "-n", "k8s.io", "images", *arguments)
+
+    # Only an image with a digest reference counts as pulled; imported ones are kept.
+    node.import_image("unused:1")
+    [digest] = [line.split()[2] for line in ctr("list").splitlines() if "unused:1" in line]
+    ctr("tag", "docker.io/library/unused:1", f"docker.io/library/unused@{digest}")
+    node.restart(evictionHard={"nodefs.available": "99.999%"})
+    eventually(lambda: "unused" not in ctr("list"))
+    assert "busybox:1" in ctr("list")
+
+
+def test_disk_pressure_cancels_pulls(node, solo):
+    node.restart(evictionHard={"nodefs.available": "99.999%"})
+    with socket.create_server(("127.0.0.1", 0)) as silent_registry:
+        puller = container(image=f"127.0.0.1:{silent_registry.getsockname()[1]}/endless:1")
+        # Two, since one may be evicted before its pull begins.
+        for name in "ab":
+            solo.pods.create(pod(name, puller, nodeName=NAME))
+        eventually(lambda: any("low on disk space" in event["message"] for event in solo.events.list()))

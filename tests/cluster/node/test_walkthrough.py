@@ -1,0 +1,98 @@
+"""The walk-through rows that need several machines or a terminal, and `kubectl debug node`."""
+
+import os
+import shlex
+import subprocess
+
+import pytest
+import requests
+
+from harness import IMAGE, Kubectl, container, eventually, lab, pod, serial
+from harness.kubectl import VERSIONS
+from harness.pods import container_status
+
+COMPONENTS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
+
+
+def rows(table):
+    return [line.split() for line in table.splitlines()]
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_c1_control_plane_is_listed_as_pods(admin, version):
+    for name in COMPONENTS:
+        admin.within("kube-system").pods.wait_condition(f"{name}-{lab.MASTER}", "Ready")
+    header, *listed = rows(Kubectl(admin, version)("get pods --all-namespaces"))
+    assert header == ["NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "AGE"]
+    for name in COMPONENTS:
+        assert ["kube-system", f"{name}-{lab.MASTER}", "1/1", "Running", "0"] in [row[:5] for row in listed]
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_c12_c13_killing_pid_1_from_a_shell_restarts_the_container(api, version):
+    kubectl = Kubectl(api, version)
+    ip = api.start(pod("web", {"name": "main", "image": "web:1"}))["status"]["podIP"]
+    eventually(lambda: requests.get(f"http://{ip}", timeout=5).ok)
+    assert "httpd" in kubectl("exec web -- cat /proc/1/cmdline")
+    command = kubectl.command + shlex.split("exec -it web -- sh")
+    keyboard, terminal = os.openpty()
+    with subprocess.Popen(command, stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as shell:
+        os.write(keyboard, b"test -t 0 && echo host=$(hostname)\n")
+        assert any(b"host=web" in line for line in shell.stdout)
+        os.write(keyboard, b"kill 1\n")
+        assert b"command terminated with exit code 137" in shell.stdout.read()
+    os.close(keyboard)
+    os.close(terminal)
+    assert api.pods.wait("web", lambda p: container_status(p)["restartCount"] == 1)["status"]["podIP"] == ip
+    eventually(lambda: requests.get(f"http://{ip}", timeout=5).text == "web\n")
+
+
+@serial
+@pytest.mark.parametrize("version", VERSIONS)
+def test_c18_c22_node_table_and_uncordon(admin, version):
+    kubectl = Kubectl(admin, version)
+    admin.nodes.wait_condition("w2-k8s", "Ready")
+    kubectl("cordon w2-k8s")
+    try:
+        header, master, worker = rows(kubectl("get nodes m-k8s w2-k8s"))
+    finally:
+        assert kubectl("uncordon w2-k8s") == "node/w2-k8s uncordoned\n"
+    assert header == ["NAME", "STATUS", "ROLES", "AGE", "VERSION"]
+    assert "control-plane" in master[2] and master[4].startswith("v1.36")
+    assert worker[1:3] == ["Ready,SchedulingDisabled", "<none>"]
+    admin.nodes.wait("w2-k8s", lambda node: not node["spec"].get("taints"))
+
+
+def test_c27_rollout_exceeds_its_progress_deadline(api, kubectl):
+    kubectl("create deployment web --image=web:1 --replicas=3")
+    kubectl("rollout status deployment web")
+    kubectl("set image deployment web web=web:missing")
+    waiting = "rollout to finish: 1 out of 3 new replicas have been updated..."
+    eventually(lambda: waiting in kubectl("rollout status deployment web --watch=false"))
+    api.deployments.patch("web", {"spec": {"progressDeadlineSeconds": 1}})
+    for version in VERSIONS:
+        done = Kubectl(api, version).run("rollout status deployment web")
+        assert 'error: deployment "web" exceeded its progress deadline' in done.stderr
+
+
+def test_debug_node(api, kubectl):
+    node = lab.WORKERS[0]
+    kubectl(
+        f"debug node/{node} --image={IMAGE} --profile=general -- sh -c 'ls /host{lab.data(node)}; ip addr'"
+    )
+    [name] = api.pods.names()
+    eventually(lambda: lab.ADDRESSES[node] in api.logs(name))
+    assert "machine.yaml" in api.logs(name)
+
+
+def test_copy_of_a_large_file(api, kubectl, tmp_path):
+    """KIJABI_COPY_MIB sets the size."""
+    api.start(pod("p", container()))
+    with open(tmp_path / "sent", "wb") as file:
+        for _ in range(int(os.environ.get("KIJABI_COPY_MIB", 32))):
+            file.write(os.urandom(1 << 20))
+    kubectl(f"cp {tmp_path}/sent p:/tmp/file")
+    kubectl(f"cp p:/tmp/file {tmp_path}/received")
+    lab.run("cmp", tmp_path / "sent", tmp_path / "received")
+    for file in tmp_path.iterdir():
+        file.unlink()
