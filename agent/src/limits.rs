@@ -48,6 +48,8 @@ pub const OBJECT_SYNC_MAX: Duration = Duration::from_secs(3);
 pub const VOLUME_PAYLOAD_BYTES: usize = 3 << 20;
 /// Redirects that an HTTP probe follows (the kubelet's).
 pub const PROBE_REDIRECTS_MAX: usize = 10;
+/// Size of a file that environment variables are read from.
+pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Size of a static pod's manifest.
 pub const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 /// Resources that device plugins may register.

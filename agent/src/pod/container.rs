@@ -22,7 +22,14 @@ impl Worker {
     ) -> Result<ContainerSpec, PodError> {
         let failed = |message: String| PodError::new("CreateContainerConfigError", message);
         let host = &self.shared.host;
-        let objects = self.objects(pod, wanted).await?;
+        let mut objects = self.objects(pod, wanted).await?;
+        for variable in wanted.env.as_deref().unwrap_or_default() {
+            let selector = variable.value_from.as_ref().and_then(|it| it.file_key_ref.as_ref());
+            if let (Some(selector), Some(_)) = (selector, &self.shared.volumes) {
+                let value = super::env_file::value(&self.places, selector).map_err(failed)?;
+                objects.from_files.extend(value.map(|value| (variable.name.clone(), value)));
+            }
+        }
         let env = env::build(pod, wanted, around, &objects)?;
         let mounts = self.mounts(pod, wanted, attempt, around, &env).await?;
         let memory_total = host.machine.memory_bytes as i64;

@@ -23,7 +23,7 @@ use crate::cgroups::Limits;
 use crate::events::Kind;
 use crate::limits::RELIST_EVERY;
 use crate::runtime::PodRecord;
-use crate::static_pods::{Manifests, is_mirror, is_static};
+use crate::static_pods::{Manifests, is_mirror, is_static, is_static_uid};
 
 /// Relists between two looks for folders of pods that are no more.
 const FOLDER_CHECK_RELISTS: u32 = 60;
@@ -192,10 +192,16 @@ impl Dispatch {
     }
 
     /// Starts and stops static pods to match their manifests.
-    fn sync_static_pods(&mut self) {
+    fn sync_static_pods(&mut self, listed: &BTreeMap<String, PodRecord>) {
         let Some(directory) = &self.shared.host.settings.static_pod_path else { return };
         let pods = self.manifests.scan(directory, &self.shared.node.name);
-        let uids = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+        let uids: BTreeSet<_> = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+        for (uid, record) in listed {
+            // Its manifest changed while the agent was down.
+            if is_static_uid(uid) && !uids.contains(uid) && !self.workers.contains_key(uid) {
+                self.start(uid.clone(), orphan(uid, record), false);
+            }
+        }
         for uid in self.absent(&uids, true) {
             self.gone(&uid, None);
         }
@@ -315,7 +321,7 @@ impl Dispatch {
             }
         };
         self.workers.retain(|_, handle| !handle.task.is_finished());
-        self.sync_static_pods();
+        self.sync_static_pods(&listed);
         self.sync_qos_cgroups();
         for (uid, handle) in &self.workers {
             if self.seen.get(uid) != listed.get(uid) {

@@ -23,6 +23,8 @@ pub struct Objects {
     pub config_maps: BTreeMap<String, Option<ConfigMap>>,
     /// Secrets by name; none: does not exist.
     pub secrets: BTreeMap<String, Option<Secret>>,
+    /// The values that `fileKeyRef` sources gave, by variable name.
+    pub from_files: BTreeMap<String, String>,
     /// Services whose variables are set.
     pub services: Vec<Arc<Service>>,
 }
@@ -74,6 +76,9 @@ pub(crate) fn build(
     }
     for variable in wanted.env.iter().flatten() {
         let value = match &variable.value_from {
+            Some(source) if source.file_key_ref.is_some() => {
+                objects.from_files.get(&variable.name).cloned()
+            }
             Some(source) => from_source(pod, wanted, around, objects, source)?,
             None => {
                 Some(expand(variable.value.as_deref().unwrap_or_default(), |name| env.get(name)))

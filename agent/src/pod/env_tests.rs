@@ -66,6 +66,7 @@ fn objects() -> Objects {
         config_maps: [("cm".to_owned(), Some(map)), ("gone".to_owned(), None)].into(),
         secrets: [("s".to_owned(), Some(secret))].into(),
         services: vec![Arc::new(service), Arc::new(headless)],
+        ..Objects::default()
     }
 }
 

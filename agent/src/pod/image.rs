@@ -13,9 +13,13 @@ use serde::Deserialize;
 use super::backoff::{Backoff, Millis};
 use super::{Failure, PodError, Shared, Waiting};
 use crate::events::Kind;
+use crate::eviction::plan::is_critical;
 use crate::image::reference;
+use crate::node::machine::Pressure;
 use crate::runtime::{Auth, Image};
 use crate::volume::{Places, is_mounted};
+
+const DISK_CHECK_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// An image that is not there, and what to show until the next try.
 pub(super) struct Absent {
@@ -130,7 +134,12 @@ async fn pull(
     let asked = kijabi_base::clock::now();
     let _turn = shared.pulls.acquire().await;
     let begun = kijabi_base::clock::now();
-    let pulled = pull_with_secrets(shared, pod, full).await;
+    let pulled = tokio::select! {
+        pulled = pull_with_secrets(shared, pod, full) => pulled,
+        () = disk_pressure(shared), if !is_critical(pod) => {
+            Err("the pull was canceled because the node is low on disk space".to_owned())
+        }
+    };
     let image = match pulled {
         Ok(()) => shared.runtime.image(full).await.ok().flatten(),
         Err(message) => {
@@ -164,6 +173,15 @@ async fn pull(
         ),
     );
     Ok(image)
+}
+
+/// Resolves once the node is under disk pressure.
+// Differs from Kubernetes: this cancels pulls, since a small layer can unpack to any size.
+async fn disk_pressure(shared: &Shared) {
+    let Some(volumes) = &shared.volumes else { return std::future::pending().await };
+    while !Pressure::read(volumes.folder(), &shared.host.settings).disk {
+        tokio::time::sleep(DISK_CHECK_EVERY).await;
+    }
 }
 
 /// A short duration as Go prints it, to the millisecond.

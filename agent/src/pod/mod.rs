@@ -12,6 +12,7 @@ mod container;
 mod devices;
 mod dispatch;
 pub mod env;
+mod env_file;
 pub mod ephemeral;
 mod execute;
 pub(crate) mod fields;

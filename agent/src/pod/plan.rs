@@ -164,11 +164,9 @@ pub fn has_ended(pod: &Pod) -> bool {
 /// Whether a container whose run ended with this code is started again.
 pub fn runs_again(pod: &Pod, wanted: &Wanted, exit_code: i32) -> bool {
     let is_init = init_containers(pod).iter().any(|it| it.name == wanted.name);
-    match Policy::of(pod) {
-        // An init container that did its work is done.
-        Policy::Always if is_init && !is_sidecar(wanted) => exit_code != 0,
-        policy => policy.restarts_container(wanted, exit_code),
-    }
+    // An init container that did its work is done.
+    let is_done = is_init && !is_sidecar(wanted) && exit_code == 0;
+    !is_done && Policy::of(pod).restarts_container(wanted, exit_code)
 }
 
 /// The plan for a pod that shall run.
@@ -205,11 +203,14 @@ pub fn finished(view: View<'_>) -> bool {
             it.state == RunState::Exited && !policy.restarts_container(container, it.exit_code)
         })
     };
-    let init_failed = policy == Policy::Never
-        && init_containers(view.pod).iter().filter(|it| !is_sidecar(it)).any(|it| {
-            let latest = view.observed.latest(&it.name);
-            latest.is_some_and(|run| run.state == RunState::Exited && run.exit_code != 0)
-        });
+    let init_failed = init_containers(view.pod).iter().filter(|it| !is_sidecar(it)).any(|it| {
+        let latest = view.observed.latest(&it.name);
+        latest.is_some_and(|run| {
+            run.state == RunState::Exited
+                && run.exit_code != 0
+                && !runs_again(view.pod, it, run.exit_code)
+        })
+    });
     init_failed || app_containers(view.pod).iter().all(ended_for_good)
 }
 
@@ -315,6 +316,10 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
         RunState::Running => {
             if let Some(message) = reason_to_kill(view, wanted, latest) {
                 plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
+                if is_outdated(wanted, latest) && !policy.restarts_container(wanted, 0) {
+                    // A new image replaces the container even where an exit would be final.
+                    start(view, wanted, latest.attempt + 1, None, plan);
+                }
             } else if super::resize::needs_restart(view.pod, wanted, &latest.id, view.local) {
                 let message = format!("Container {name} resize requires restart");
                 plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
@@ -341,10 +346,13 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
     }
 }
 
+fn is_outdated(wanted: &Wanted, latest: &Container) -> bool {
+    latest.annotations.get(HASH).is_some_and(|hash| *hash != hash_of(wanted))
+}
+
 fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option<String> {
     let name = &wanted.name;
-    let noted = latest.annotations.get(HASH);
-    if noted.is_some_and(|hash| *hash != hash_of(wanted)) {
+    if is_outdated(wanted, latest) {
         return Some(format!("Container {name} definition changed, will be restarted"));
     }
     let probes = view.local.probes.get(&latest.id)?;

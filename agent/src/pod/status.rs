@@ -157,10 +157,12 @@ fn container(
     status.restart_count = latest.attempt as i32;
     status.container_id = Some(format!("{}://{}", context.runtime, latest.id));
     status.image_id.clone_from(&latest.image_id);
+    let is_plain_init =
+        init_containers(view.pod).iter().any(|it| it.name == wanted.name && !is_sidecar(it));
     match latest.state {
         RunState::Running => {
             status.started = Some(view.local.is_started(wanted, &latest.id));
-            status.ready = view.local.is_ready(wanted, &latest.id);
+            status.ready = !is_plain_init && view.local.is_ready(wanted, &latest.id);
             status.state = Some(ContainerState {
                 running: Some(ContainerStateRunning {
                     started_at: from_nanos(latest.started_at).map(time),
@@ -171,10 +173,7 @@ fn container(
         RunState::Exited => {
             let state = terminated(latest, context);
             // An init container that did its work counts as ready.
-            status.ready = latest.exit_code == 0
-                && init_containers(view.pod)
-                    .iter()
-                    .any(|it| it.name == wanted.name && !is_sidecar(it));
+            status.ready = latest.exit_code == 0 && is_plain_init;
             // Only what will be started again waits; any other end is the last word.
             let restarts = !context.stopping && runs_again(view.pod, wanted, latest.exit_code);
             match context.waiting.get(&wanted.name).filter(|_| restarts) {
@@ -291,9 +290,9 @@ fn phase(
             !is_running(status) && exit_code(status) == Some(0)
         };
         if !is_sidecar(wanted)
-            && policy == Policy::Never
             && !is_running(status)
-            && exit_code(status).is_some_and(|code| code != 0)
+            && exit_code(status)
+                .is_some_and(|code| code != 0 && !runs_again(view.pod, wanted, code))
         {
             return "Failed".to_owned();
         }

@@ -18,11 +18,17 @@ use crate::pod::plan::{all_containers, app_containers};
 
 const HASH: &str = "kubernetes.io/config.hash";
 
-/// Whether a pod comes from a manifest file. An API client cannot forge this: it does not choose
-/// the UID, and its pods have a resource version.
+/// Hex digits in the UID of a static pod. The API server assigns UUIDs, which are longer.
+const UID_LENGTH: usize = 32;
+
+/// Whether a pod comes from a manifest file.
 pub(crate) fn is_static(pod: &Pod) -> bool {
-    let hash = pod.metadata.annotations.as_ref().and_then(|it| it.get(HASH));
-    pod.metadata.resource_version.is_none() && hash.is_some() && hash == pod.metadata.uid.as_ref()
+    pod.metadata.resource_version.is_none()
+        && pod.metadata.uid.as_deref().is_some_and(is_static_uid)
+}
+
+pub(crate) fn is_static_uid(uid: &str) -> bool {
+    uid.len() == UID_LENGTH
 }
 
 /// The manifest files last read: their text and the last valid pod of each.
@@ -130,8 +136,9 @@ fn bind(mut pod: Pod, node: &str) -> Pod {
         effect: Some("NoExecute".to_owned()),
         ..Toleration::default()
     });
-    let hash =
-        crate::image::hex_sha256(serde_json::json!(pod).to_string().as_bytes())[..32].to_owned();
+    let hash = crate::image::hex_sha256(serde_json::json!(pod).to_string().as_bytes())
+        [..UID_LENGTH]
+        .to_owned();
     let given = std::mem::take(&mut pod.metadata);
     let mut annotations = given.annotations.unwrap_or_default();
     annotations.insert(HASH.to_owned(), hash.clone());
