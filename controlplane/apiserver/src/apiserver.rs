@@ -306,8 +306,6 @@ fn filters(
     shutdown: &Shutdown,
 ) -> Result<Filters, StartError> {
     let openapi = Arc::new(OpenApi::default());
-    let (early, kinds) = (openapi.clone(), backend.registry.catalogue());
-    tasks::blocking(move || early.prepare(&kinds));
     let metrics = Metrics::new(GIT_VERSION)?.with_caches(backend.registry.clone());
     let metrics = Arc::new(metrics);
     let server_address = SocketAddr::new(bootstrap.address, bootstrap.port).to_string();

@@ -29,7 +29,7 @@ use crate::request::Query;
 const JSON: &str = "application/json";
 const SECONDS_A_YEAR: u64 = 31_536_000;
 
-/// The documents of the kinds that are served; made when first asked for, or by [`OpenApi::prepare`].
+/// The documents of the kinds that are served; made when first asked for.
 #[derive(Debug, Default)]
 pub struct OpenApi(Derived<Documents>);
 
@@ -64,11 +64,6 @@ impl Document {
 }
 
 impl OpenApi {
-    /// Makes the documents now; takes a moment of computing.
-    pub fn prepare(&self, kinds: &Arc<Catalogue>) {
-        self.documents(kinds).v2();
-    }
-
     /// Makes what [`OpenApi::answer`] needs for `path`, on a thread where it holds up nobody.
     pub async fn ready(self: &Arc<Self>, kinds: &Arc<Catalogue>, path: &str) {
         if !path.starts_with("/openapi/v") {
