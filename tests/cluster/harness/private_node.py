@@ -66,7 +66,6 @@ def private_node(**settings):
     """Runs the node in new network and mount namespaces. The calling thread joins that network."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kj-")))
-        directory.chmod(0o711)
         script = 'mkdir -p "$0" "$1" && mount --bind "$0" "$1" && ip link set lo up && echo && exec cat'
         command = ["unshare", "--net", "--mount", "--propagation=slave", "sh", "-c", script]
         command += [directory / "kubelet", "/var/lib/kubelet"]
