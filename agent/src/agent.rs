@@ -20,7 +20,7 @@ use crate::events::Recorder;
 use crate::eviction::{self, Orders};
 use crate::image::{import, pause};
 use crate::limits::{PODS_MAX, PULLS_MAX};
-use crate::names::Sockets;
+use crate::dns::Sockets;
 use crate::node::Heartbeat;
 use crate::node::host::Host;
 use crate::node::machine::{self, Machine};
@@ -218,10 +218,16 @@ fn names(
     let mut addresses = config.cluster_dns.iter();
     let service =
         addresses.find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })?;
-    match Sockets::open(&paths.id) {
+    match Sockets::open(&paths.id, None) {
         Ok(sockets) => {
             let port = sockets.port;
-            sockets.serve(service, &config.cluster_domain, directory.clone(), shutdown);
+            sockets.serve(
+                service,
+                config.client.clone(),
+                &config.cluster_domain,
+                directory.clone(),
+                shutdown,
+            );
             Some((service, port))
         }
         Err(error) => {

@@ -71,15 +71,15 @@ pub const HEADER_MAX: Duration = Duration::from_secs(30);
 /// Connections that all health check ports of services hold at one time.
 pub const HEALTH_CONNECTIONS_MAX: usize = 64;
 /// Questions about names that wait for other servers at one time.
-pub const NAMES_WAITING_MAX: usize = 1_000;
+pub const DNS_WAITING_MAX: usize = 1_000;
 /// TCP connections of clients that ask for names.
-pub const NAMES_CONNECTIONS_MAX: usize = 256;
+pub const DNS_CONNECTIONS_MAX: usize = 256;
 /// Answers of other DNS servers that are kept.
-pub const NAMES_CACHED_MAX: usize = 8_192;
+pub const DNS_CACHED_MAX: usize = 8_192;
 /// Largest one that is kept.
-pub const NAMES_CACHED_BYTES: usize = 2_048;
+pub const DNS_CACHED_BYTES: usize = 2_048;
 /// Longest time for which one is kept (CoreDNS' in a cluster of kubeadm).
-pub const NAMES_CACHED_SECONDS: u32 = 30;
+pub const DNS_CACHED_SECONDS: u32 = 30;
 /// CSI drivers of a node.
 pub const CSI_DRIVERS_MAX: usize = 100;
 /// Time for one call to a CSI driver (the kubelet's).

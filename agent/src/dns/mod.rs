@@ -10,12 +10,16 @@
 //! wire.rs        PURE: messages
 //! zone.rs        PURE: what the cluster's names mean
 //! upstream.rs    who is asked for all others
+//! forwarders.rs  PURE: stub domains
+//! quota.rs       limits per client
 //! cache.rs       what they said
 //! ```
 //!
 // Differs from Kubernetes: no CoreDNS runs in pods, and there is no Corefile.
 
 mod cache;
+mod forwarders;
+mod quota;
 mod upstream;
 mod wire;
 mod zone;
@@ -30,13 +34,13 @@ use kijabi_base::tasks::{self, Shutdown};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use self::quota::Quota;
 use self::upstream::Upstream;
 use self::wire::{Answer, Code, Data, Request};
 use self::zone::{Found, Zone};
-use crate::limits::{NAMES_CONNECTIONS_MAX, NAMES_WAITING_MAX};
+use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;
 
 /// Largest question that is read.
@@ -53,8 +57,9 @@ const PORTS: std::ops::Range<u16> = 20_000..30_000;
 /// The sockets of the server.
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    /// For pods, and for processes of the node itself, who are answered from a loopback address.
-    udp: [UdpSocket; 2],
+    /// A response must come from the address that the query was sent to. The wildcard socket does
+    /// that on the pod bridge; loopback and the node IP need their own.
+    udp: Vec<UdpSocket>,
     tcp: TcpListener,
     pub(crate) port: u16,
 }
@@ -63,8 +68,8 @@ pub(crate) struct Sockets {
 #[derive(Debug)]
 struct Server {
     zone: Zone,
-    upstream: Upstream,
-    waiting: Arc<Semaphore>,
+    upstream: Arc<Upstream>,
+    waiting: Arc<Quota>,
 }
 
 // === impl Sockets ===
@@ -72,18 +77,18 @@ struct Server {
 impl Sockets {
     /// Opens them at a port that stays the same over restarts, if nobody else has it: the kernel
     /// remembers where it sent a client's last question. `id` tells agents on one machine apart.
-    pub(crate) fn open(id: &str) -> io::Result<Self> {
+    pub(crate) fn open(id: &str, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
         let number = u32::from_str_radix(id.get(..8).unwrap_or_default(), 16).unwrap_or_default();
         let first = PORTS.start + (number % PORTS.len() as u32) as u16;
         (first..PORTS.end)
             .chain(PORTS.start..first)
-            .find_map(|port| Self::at(port).ok())
+            .find_map(|port| Self::at(port, node_ip).ok())
             .ok_or_else(|| {
                 io::Error::new(io::ErrorKind::AddrInUse, format!("no port of {PORTS:?} is free"))
             })
     }
 
-    fn at(port: u16) -> io::Result<Self> {
+    fn at(port: u16, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
         let any = (Ipv4Addr::UNSPECIFIED, port);
         // Whoever listens there for TCP keeps others away; UDP sockets have to share the port.
         let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
@@ -99,7 +104,8 @@ impl Sockets {
             socket.bind(&SocketAddr::from((address, port)).into())?;
             UdpSocket::from_std(socket.into())
         };
-        let udp = [udp(Ipv4Addr::UNSPECIFIED)?, udp(Ipv4Addr::LOCALHOST)?];
+        let addresses = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST].into_iter().chain(node_ip);
+        let udp = addresses.map(udp).collect::<io::Result<_>>()?;
         Ok(Self { udp, tcp: TcpListener::from_std(tcp.into())?, port })
     }
 
@@ -107,16 +113,19 @@ impl Sockets {
     pub(crate) fn serve(
         self,
         service: Ipv4Addr,
+        client: kube::Client,
         domain: &str,
         directory: Directory,
         shutdown: &Shutdown,
     ) {
-        self.serve_with(Upstream::new(service), domain, directory, shutdown);
+        let upstream = Upstream::new(service);
+        upstream.clone().watch_settings(client, shutdown.clone());
+        self.serve_with(upstream, domain, directory, shutdown);
     }
 
     fn serve_with(
         self,
-        upstream: Upstream,
+        upstream: Arc<Upstream>,
         domain: &str,
         directory: Directory,
         shutdown: &Shutdown,
@@ -125,14 +134,14 @@ impl Sockets {
             tracing::error!(domain, "the cluster's domain is no name: no names are answered");
             return;
         };
-        let waiting = Arc::new(Semaphore::new(NAMES_WAITING_MAX));
+        let waiting = Quota::new(DNS_WAITING_MAX);
         let server = Arc::new(Server { zone, upstream, waiting });
         for socket in self.udp {
             let serving = server.clone().serve_udp(Arc::new(socket), shutdown.clone());
-            tasks::spawn_until("names-udp", shutdown.clone(), serving);
+            tasks::spawn_until("dns-udp", shutdown.clone(), serving);
         }
         let serving = server.serve_tcp(self.tcp, shutdown.clone());
-        tasks::spawn_until("names-tcp", shutdown.clone(), serving);
+        tasks::spawn_until("dns-tcp", shutdown.clone(), serving);
     }
 }
 
@@ -158,7 +167,7 @@ impl Server {
                 let _ = socket.send_to(&answer, client).await;
                 continue;
             }
-            let Ok(place) = self.waiting.clone().try_acquire_owned() else {
+            let Some(place) = self.waiting.try_acquire(client.ip()) else {
                 let _ = socket.send_to(&failure(&request), client).await;
                 continue;
             };
@@ -173,17 +182,17 @@ impl Server {
     }
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener, shutdown: Shutdown) {
-        let places = Arc::new(Semaphore::new(NAMES_CONNECTIONS_MAX));
+        let connections = Quota::new(DNS_CONNECTIONS_MAX);
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else { return };
-            let Ok((stream, _)) = listener.accept().await else {
+            let Ok((stream, client)) = listener.accept().await else {
                 // Out of descriptors: others have to close theirs first.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
+            let Some(permit) = connections.try_acquire(client.ip()) else { continue };
             let server = self.clone();
-            tasks::spawn_until("names-connection", shutdown.clone(), async move {
-                let _place = place;
+            tasks::spawn_until("dns-connection", shutdown.clone(), async move {
+                let _permit = permit;
                 let _ = server.converse(stream).await;
             });
         }
@@ -224,7 +233,7 @@ impl Server {
     /// The answer of others, or one that leads there. None for a client that had better ask again.
     async fn later(&self, request: &Request, limit: usize, is_tcp: bool) -> Option<Vec<u8>> {
         if !self.zone.has(&request.name) {
-            let answer = self.upstream.ask(request.forwarded(), is_tcp).await;
+            let answer = self.upstream.ask(request, is_tcp).await;
             let Some(answer) = answer else { return Some(failure(request)) };
             let answer = if answer.len() > limit { wire::shortened(&answer) } else { answer };
             return Some(request.adopt(answer));
@@ -241,8 +250,8 @@ impl Server {
                 found.alias = more.alias;
                 continue;
             }
-            let asked = Request::new(target, request.kind).forwarded();
-            let answer = self.upstream.ask(asked, is_tcp).await;
+            let asked = Request::new(target, request.kind);
+            let answer = self.upstream.ask(&asked, is_tcp).await;
             let Some(answer) = answer.filter(|it| !wire::is_failure(it)) else {
                 return Some(failure(request));
             };

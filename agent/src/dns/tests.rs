@@ -34,9 +34,10 @@ async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
 async fn server(directory: Directory) -> (SocketAddr, Arc<AtomicUsize>, Shutdown) {
     let (other, count) = other_server().await;
     let shutdown = Shutdown::new();
-    let sockets = Sockets::open("0badcafe").unwrap();
+    let sockets = Sockets::open("0badcafe", None).unwrap();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, sockets.port));
-    let upstream = Upstream::with_servers(vec![other]);
+    let upstream = Upstream::new(Ipv4Addr::UNSPECIFIED);
+    upstream.configure(&[("upstreamNameservers".into(), json!([other]).to_string())].into());
     sockets.serve_with(upstream, "cluster.local", directory, &shutdown);
     (address, count, shutdown)
 }
@@ -152,7 +153,7 @@ async fn a_service_that_is_not_known_yet_is_not_denied() {
     by_udp(address, &question("example.com")).await;
     let full = self::directory();
     directory.services.replace(full.services.all().iter().map(|it| (**it).clone()).collect());
-    directory.slices.replace(Vec::new());
+    directory.slices.replace(full.slices.all().iter().map(|it| (**it).clone()).collect());
     let known = by_udp(address, &question("many.a.svc.cluster.local")).await;
     assert_eq!(known[3] & 15, Code::Success as u8);
     assert!(socket.try_recv(&mut [0; 512]).is_err(), "nothing was said about it before");

@@ -1,19 +1,26 @@
-//! Questions about names outside of the cluster: the node's own servers answer them.
+//! Questions about names outside of the cluster: a stub domain's servers or the node's answer them.
 //!
 //! Owns: who is asked, how often and for how long. Must not know: the cluster's names. A newcomer's
 //! trap: an answer counts only if it has our number and our question; anybody can send a packet.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ConfigMap;
+use kijabi_base::tasks::Shutdown;
 use kijabi_base::{clock, rng};
+use kijabi_client::cache::{Cache, spawn_watch};
+use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use super::cache::Answers;
-use super::wire;
+use super::forwarders::Forwarders;
+use super::wire::{self, Request};
 
 /// Time for one server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
@@ -28,6 +35,7 @@ const SERVERS_LAST: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Upstream {
     answers: Mutex<Answers>,
+    forwarders: Mutex<Forwarders>,
     servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     started: Instant,
     /// Our own service address, at which we would ask ourselves.
@@ -37,26 +45,47 @@ pub(super) struct Upstream {
 // === impl Upstream ===
 
 impl Upstream {
-    pub(super) fn new(own: Ipv4Addr) -> Self {
-        let started = clock::now();
-        Self { answers: Mutex::default(), servers: Mutex::default(), started, own }
+    pub(super) fn new(own: Ipv4Addr) -> Arc<Self> {
+        Arc::new(Self {
+            answers: Mutex::default(),
+            forwarders: Mutex::default(),
+            servers: Mutex::default(),
+            started: clock::now(),
+            own,
+        })
     }
 
-    /// These servers are asked, for as long as a test takes.
-    #[cfg(test)]
-    pub(super) fn with_servers(servers: Vec<SocketAddr>) -> Self {
-        let upstream = Self::new(Ipv4Addr::UNSPECIFIED);
-        *upstream.servers.lock() = Some((clock::now() + Duration::from_secs(3_600), servers));
-        upstream
+    /// Watches the ConfigMap `kube-system/kube-dns` until `shutdown`.
+    pub(super) fn watch_settings(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
+        let cache = Cache::<ConfigMap>::new(&[]);
+        cache.subscribe(move |change| {
+            self.configure(&change.new.as_ref().and_then(|it| it.data.clone()).unwrap_or_default());
+        });
+        let api = kube::Api::namespaced(client, "kube-system");
+        let config = watcher::Config::default().fields("metadata.name=kube-dns");
+        spawn_watch("dns-settings", api, config, cache, shutdown);
+    }
+
+    /// Applies the ConfigMap's data. If it is invalid, the previous settings stay in force.
+    pub(super) fn configure(&self, data: &BTreeMap<String, String>) {
+        match Forwarders::parse(data, self.own.into()) {
+            Ok(forwarders) => {
+                *self.forwarders.lock() = forwarders;
+                *self.answers.lock() = Answers::default();
+            }
+            Err(error) => tracing::error!(error, "ignoring the ConfigMap kube-system/kube-dns"),
+        }
     }
 
     /// An answer to this question, if need be that nobody can say; none if nobody answers in time.
-    pub(super) async fn ask(&self, question: Vec<u8>, is_tcp: bool) -> Option<Vec<u8>> {
+    pub(super) async fn ask(&self, request: &Request, is_tcp: bool) -> Option<Vec<u8>> {
+        let question = request.forwarded();
         let seconds = || clock::now().duration_since(self.started).as_secs();
         if let Some(answer) = self.answers.lock().get(&question, seconds()) {
             return Some(answer);
         }
-        let servers = self.servers();
+        let configured = self.forwarders.lock().servers(&request.name);
+        let servers = configured.unwrap_or_else(|| self.servers());
         let twice = servers.iter().chain(&servers);
         let mut refused = None;
         let found = timeout(ALL_MAX, async {

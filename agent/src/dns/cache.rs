@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use super::wire;
-use crate::limits::{NAMES_CACHED_BYTES, NAMES_CACHED_MAX, NAMES_CACHED_SECONDS};
+use crate::limits::{DNS_CACHED_BYTES, DNS_CACHED_MAX, DNS_CACHED_SECONDS};
 
 /// What is kept.
 #[derive(Debug)]
@@ -38,14 +38,13 @@ impl Answers {
 
     /// Keeps an answer, if it may be kept.
     pub(super) fn put(&mut self, question: Vec<u8>, answer: &[u8], now: u64) {
-        let Some(seconds) = wire::holds(answer).filter(|_| answer.len() <= NAMES_CACHED_BYTES)
-        else {
+        let Some(seconds) = wire::holds(answer).filter(|_| answer.len() <= DNS_CACHED_BYTES) else {
             return;
         };
-        if self.new.len() >= NAMES_CACHED_MAX / 2 {
+        if self.new.len() >= DNS_CACHED_MAX / 2 {
             self.old = std::mem::take(&mut self.new);
         }
-        let until = now + u64::from(seconds.min(NAMES_CACHED_SECONDS));
+        let until = now + u64::from(seconds.min(DNS_CACHED_SECONDS));
         self.new.insert(question, Entry { answer: answer.to_vec(), since: now, until });
     }
 }
@@ -78,10 +77,10 @@ mod tests {
         assert_eq!(left(&answers, &long, 130), None, "longer than anything is kept");
         assert_eq!(left(&answers, &never, 100), None);
         let mut last = Vec::new();
-        for number in 0..2 * NAMES_CACHED_MAX {
+        for number in 0..2 * DNS_CACHED_MAX {
             last = put(&mut answers, &format!("{number}.example"), 60);
         }
-        assert!(answers.new.len() + answers.old.len() <= NAMES_CACHED_MAX);
+        assert!(answers.new.len() + answers.old.len() <= DNS_CACHED_MAX);
         assert!(left(&answers, &last, 100).is_some());
     }
 }

@@ -147,7 +147,7 @@ impl Zone {
             ([], None) => {
                 let slices = self.directory.slices_of(key);
                 let all = ready(&slices, |_, address, _| Some(address));
-                addresses(name, asked, all)
+                if all.is_empty() { Found::default() } else { addresses(name, asked, all) }
             }
             ([host], _) => {
                 let slices = self.directory.slices_of(key);
@@ -354,7 +354,7 @@ mod tests {
                 SRV,
                 &["5432 db-0.db.a.svc.cluster.local.", "5432 172-16-0-3.db.a.svc.cluster.local."],
             ),
-            ("empty.a.svc.cluster.local.", A, none),
+            ("empty.a.svc.cluster.local.", A, &["-"]),
             ("far.a.svc.cluster.local.", CNAME, &["example.org."]),
             ("far.a.svc.cluster.local.", A, &["example.org."]),
             ("172-16-9-9.a.pod.cluster.local.", A, &["172.16.9.9"]),

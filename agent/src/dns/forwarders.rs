@@ -1,0 +1,75 @@
+//! Stub domains and upstream servers, in the format of the ConfigMap `kube-system/kube-dns`. Pure.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::de::DeserializeOwned;
+
+use super::wire::Name;
+
+/// Servers by domain; those of `upstreamNameservers` have the root domain.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Forwarders(BTreeMap<Name, Vec<SocketAddr>>);
+
+impl Forwarders {
+    /// Reads the keys `stubDomains` (a JSON object of lists) and `upstreamNameservers` (a JSON list).
+    /// A server is `ip` or `ip:port`, and must not be `own`, the address of the cluster DNS.
+    pub(super) fn parse(data: &BTreeMap<String, String>, own: IpAddr) -> Result<Self, String> {
+        let mut domains: BTreeMap<String, Vec<String>> = field(data, "stubDomains")?;
+        domains.entry(".".to_owned()).or_insert(field(data, "upstreamNameservers")?);
+        let server = |text: &String| {
+            let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, 53));
+            let address = text.parse::<SocketAddr>().or_else(bare).ok().filter(|it| it.ip() != own);
+            address.ok_or_else(|| format!("invalid nameserver: {text:?}"))
+        };
+        let mut all = BTreeMap::new();
+        for (domain, servers) in domains.iter().filter(|(_, servers)| !servers.is_empty()) {
+            let name =
+                Name::parse(domain).ok_or_else(|| format!("invalid domain name: {domain:?}"))?;
+            all.insert(name, servers.iter().map(server).collect::<Result<_, _>>()?);
+        }
+        Ok(Self(all))
+    }
+
+    /// The servers of the longest domain that contains `name`.
+    pub(super) fn servers(&self, name: &Name) -> Option<Vec<SocketAddr>> {
+        let labels = name.words();
+        let matching = self.0.iter().filter(|(domain, _)| labels.ends_with(&domain.words()));
+        matching
+            .max_by_key(|(domain, _)| domain.labels().count())
+            .map(|(_, servers)| servers.clone())
+    }
+}
+
+fn field<T: DeserializeOwned + Default>(
+    data: &BTreeMap<String, String>,
+    key: &str,
+) -> Result<T, String> {
+    let Some(text) = data.get(key) else { return Ok(T::default()) };
+    serde_json::from_str(text).map_err(|error| format!("{key}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(stubs: &str) -> Result<Forwarders, String> {
+        Forwarders::parse(&[("stubDomains".into(), stubs.into())].into(), [10, 96, 0, 10].into())
+    }
+
+    #[test]
+    fn the_longest_domain_wins() {
+        let all = parse(r#"{"corp": ["192.0.2.1"], "lab.corp.": ["192.0.2.2:5353"]}"#).unwrap();
+        let first = |name| all.servers(&Name::parse(name).unwrap()).map(|it| it[0].to_string());
+        assert_eq!(first("x.Corp").unwrap(), "192.0.2.1:53");
+        assert_eq!(first("x.lab.corp").unwrap(), "192.0.2.2:5353");
+        assert_eq!(first("xcorp"), None);
+    }
+
+    #[test]
+    fn malformed_settings_and_loops_are_rejected() {
+        for bad in ["[", r#"{"a": ["b"]}"#, r#"{"a": ["10.96.0.10"]}"#, r#"{"a..b": ["::1"]}"#] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}
