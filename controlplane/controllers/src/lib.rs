@@ -35,6 +35,7 @@ mod localpath;
 mod namespace;
 mod nodeipam;
 mod nodelifecycle;
+mod nodes;
 mod owner;
 mod persistentvolume;
 mod pod_control;

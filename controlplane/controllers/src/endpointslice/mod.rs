@@ -3,6 +3,7 @@
 //! Owns: keeping the slices right. Must not know: Endpoints. A newcomer's trap: slices have random
 //! names, so a slice just made and not yet in the cache would be made again; expectations prevent it.
 
+mod hints;
 mod plan;
 
 use std::sync::Arc;
@@ -51,6 +52,7 @@ pub(crate) fn start(context: &Context) {
         to.add(key);
     });
     service::wake_on_pods(&caches.of::<Pod>(), &caches.of::<Service>(), &queue);
+    wake_on_nodes(&caches.of::<Node>(), caches.of::<Service>(), queue.clone());
     let controller = Arc::new(EndpointSlices {
         client: context.client.clone(),
         services: caches.of::<Service>(),
@@ -60,6 +62,20 @@ pub(crate) fn start(context: &Context) {
         expectations,
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
+}
+
+/// Queues the Services whose zones or hints a node's change may affect.
+fn wake_on_nodes(nodes: &Cache<Node>, services: Arc<Cache<Service>>, queue: Arc<WorkQueue<Key>>) {
+    nodes.subscribe(move |change| {
+        let (old, new) = (change.old.as_deref(), change.new.as_deref());
+        let has_moved =
+            old.zip(new).is_some_and(|(old, new)| hints::zone_of(old) != hints::zone_of(new));
+        if has_moved || old.and_then(hints::worker_cpu) != new.and_then(hints::worker_cpu) {
+            for service in services.all().iter().filter(|it| has_moved || hints::is_auto(it)) {
+                queue.add(Key::of(&**service));
+            }
+        }
+    });
 }
 
 impl Reconcile for EndpointSlices {
@@ -78,11 +94,9 @@ impl Reconcile for EndpointSlices {
         let mut pods = self.pods.in_namespace(&key.namespace);
         pods.retain(|pod| service::selects(&service, pod));
         let present = self.slices.indexed("service", &key.to_string());
-        let zone_of = |node: &str| {
-            let node = self.nodes.get(&Key::new("", node))?;
-            node.metadata.labels.as_ref()?.get("topology.kubernetes.io/zone").cloned()
-        };
-        for step in plan::plan(&service, &pods, &present, zone_of) {
+        let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
+        let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
+        for step in plan::plan(&service, &pods, &present, &hints::zone_cpu(&nodes), zone_of) {
             self.carry_out(step, key).await?;
         }
         Ok(None)

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use kube::api::ObjectMeta;
 
+use super::hints::{self, ZoneCpu};
 use crate::owner;
 use crate::pods::{is_ready, node_of};
 use crate::service;
@@ -50,12 +51,14 @@ pub(crate) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
     present: &[Arc<EndpointSlice>],
+    zones: &ZoneCpu,
     zone_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<Step> {
     if service::selector_of(service).is_none() || service.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
     let mut groups = group(service, pods, zone_of);
+    hints::assign(service, groups.values_mut().flat_map(BTreeMap::values_mut), zones);
     if groups.is_empty() {
         // One slice without endpoints says that there are none.
         groups.insert(Ports::new(), BTreeMap::new());
@@ -270,7 +273,7 @@ mod tests {
     /// Carries the steps out one at a time and plans anew after each: the end is the same (SYNC-1).
     fn settle(pods: &[Arc<Pod>], slices: &mut Vec<Arc<EndpointSlice>>) -> usize {
         for round in 0..100 {
-            let steps = plan(&service(), pods, slices, |_| None);
+            let steps = plan(&service(), pods, slices, &ZoneCpu::new(), |_| None);
             let Some(step) = steps.into_iter().next() else { return round };
             match step {
                 Step::Create(mut slice) => {
@@ -320,7 +323,7 @@ mod tests {
         let pods: Vec<_> = (0..151).map(|number| running(number, json!({}))).collect();
         let mut slices = Vec::new();
         settle(&pods[..150], &mut slices);
-        assert_eq!(plan(&service(), &pods, &slices, |_| None).len(), 1);
+        assert_eq!(plan(&service(), &pods, &slices, &ZoneCpu::new(), |_| None).len(), 1);
     }
 
     #[test]
@@ -337,7 +340,8 @@ mod tests {
             (json!({"ready": null}), true, (true, false, false)),
         ] {
             let pods = [running(1, extra.clone())];
-            let steps = plan(&publishing(publishes), &pods, &[], |_| Some("z".to_owned()));
+            let steps =
+                plan(&publishing(publishes), &pods, &[], &ZoneCpu::new(), |_| Some("z".to_owned()));
             let Some(Step::Create(slice)) = steps.first() else { panic!("not made") };
             let endpoint = &slice.endpoints.as_ref().unwrap()[0];
             let conditions = endpoint.conditions.clone().unwrap();
