@@ -14,9 +14,10 @@ use kijabi_base::clock::{self, Instant};
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::volumes::volume_of;
 use kijabi_client::{Cache, Key, WorkQueue};
-use kube::Client;
-use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
+use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::{Client, ResourceExt as _};
 use parking_lot::Mutex;
+use serde_json::json;
 
 use self::plan::Use;
 use crate::persistentvolume::claims_of;
@@ -27,8 +28,6 @@ use crate::{Context, worker};
 /// How soon it is looked again whether a volume is free.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-// Differs from Kubernetes: nothing is taken off a node that is lost while its pods are still there. Nodes
-// do not say what they still have mounted, so a pod that is deleted by force may lose a volume too early.
 struct AttachDetach {
     client: Client,
     pods: Arc<Cache<Pod>>,
@@ -40,6 +39,8 @@ struct AttachDetach {
     events: Recorder,
     /// Where volumes were attached a moment ago: the cache may not know it yet.
     recent: Mutex<BTreeMap<String, (String, Instant)>>,
+    /// Since when no pod has needed an attachment, by node and attachment name.
+    unused: Mutex<BTreeMap<String, BTreeMap<String, Instant>>>,
 }
 
 /// Starts the controller.
@@ -56,6 +57,16 @@ pub(crate) fn start(context: &Context) {
     });
     let to = queue.clone();
     attachments.subscribe(move |change| to.add(Key::new("", &*change.latest().spec.node_name)));
+    let to = queue.clone();
+    caches.of::<Node>().subscribe(move |change| {
+        let volumes = |node: Option<&Node>| {
+            let status = node?.status.as_ref()?;
+            Some((status.volumes_in_use.clone(), status.volumes_attached.clone()))
+        };
+        if volumes(change.old.as_deref()) != volumes(change.new.as_deref()) {
+            to.add(Key::of(&**change.latest()));
+        }
+    });
     let controller = AttachDetach {
         client: context.client.clone(),
         pods,
@@ -66,6 +77,7 @@ pub(crate) fn start(context: &Context) {
         attachments,
         events: context.recorder("attachdetach-controller"),
         recent: Mutex::default(),
+        unused: Mutex::default(),
     };
     // One: whether a volume is free elsewhere must not change between the look and the write.
     worker::spawn(context, caches, Arc::new(controller), queue, 1);
@@ -103,8 +115,11 @@ impl Reconcile for AttachDetach {
                 made => drop(made?),
             }
         }
-        for attachment in &steps.detach {
-            let name = attachment.metadata.name.as_deref().unwrap_or_default();
+        let detach = self.detachable(&node, &steps.detach);
+        if !is_gone {
+            self.update_status(&node, &uses, &attached, &detach).await?;
+        }
+        for name in &detach {
             ignore_not_found(api.delete(name, &DeleteParams::default()).await)?;
         }
         for (pod, volume) in &steps.blocked {
@@ -115,18 +130,71 @@ impl Reconcile for AttachDetach {
             let kind = EventType::Warning;
             self.events.note(&**pod, kind, "FailedAttachVolume", "", message);
         }
-        let is_open = !steps.blocked.is_empty() || self.has_open_claims(&key.name);
+        let is_open = detach.len() < steps.detach.len()
+            || !steps.blocked.is_empty()
+            || self.has_open_claims(&key.name);
         Ok(is_open.then_some(LOOK_AGAIN))
     }
 }
 
 impl AttachDetach {
+    /// The names of those `unused` attachments that can be deleted safely now.
+    fn detachable(&self, node: &Node, unused: &[Arc<VolumeAttachment>]) -> Vec<String> {
+        let mut all = self.unused.lock();
+        let before = all.remove(&node.name_any()).unwrap_or_default();
+        let mut names = Vec::new();
+        for name in unused.iter().map(|attachment| attachment.name_any()) {
+            let since = before.get(&name).copied().unwrap_or_else(clock::now);
+            all.entry(node.name_any()).or_default().insert(name.clone(), since);
+            names.extend(plan::may_detach(node, &name, since.elapsed()).then_some(name));
+        }
+        names
+    }
+
+    /// Writes `status.volumesAttached`, which a kubelet waits for before it mounts. The write is
+    /// conditional and precedes every detach, so no detach rests on a stale `volumesInUse`.
+    async fn update_status(
+        &self,
+        node: &Node,
+        uses: &[Use],
+        attached: &[Arc<VolumeAttachment>],
+        detach: &[String],
+    ) -> Result<(), Error> {
+        let staying = attached.iter().filter(|it| {
+            it.status.as_ref().is_some_and(|status| status.attached)
+                && it.metadata.deletion_timestamp.is_none()
+                && !detach.contains(&it.name_any())
+        });
+        let wanted: Vec<_> = staying
+            .filter_map(|it| it.spec.source.persistent_volume_name.as_deref())
+            .filter_map(|name| plan::status_entry(&*self.volumes.get(&Key::new("", name))?))
+            .collect();
+        let before =
+            node.status.as_ref().and_then(|it| it.volumes_attached.as_deref()).unwrap_or_default();
+        if wanted == before && detach.is_empty() {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version},
+                           "status": {"volumesAttached": wanted}});
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        nodes.patch_status(&node.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?;
+        for Use { volume, pod } in uses {
+            if plan::status_entry(volume)
+                .is_some_and(|it| wanted.contains(&it) && !before.contains(&it))
+            {
+                let message =
+                    format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name_any());
+                self.events.note(&**pod, EventType::Normal, "SuccessfulAttachVolume", "", message);
+            }
+        }
+        Ok(())
+    }
+
     /// The volumes that the pods of a node need attached.
     fn uses(&self, node: &str) -> Vec<Use> {
         let mut uses = Vec::new();
         for pod in self.pods.indexed("node", node) {
-            // One that is over has given its volumes back, unless the agent is still about it.
-            if is_over(&pod) && pod.metadata.deletion_timestamp.is_none() {
+            if is_over(&pod) {
                 continue;
             }
             for claim in claims_of(&pod) {

@@ -5,13 +5,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::{
     VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
 use kube::api::ObjectMeta;
 use sha2::{Digest as _, Sha256};
+
+use crate::nodes;
+
+/// How long a node that is not ready may keep a volume that no pod needs (Kubernetes' value).
+const UNMOUNT_WAIT_MAX: Duration = Duration::from_secs(360);
+/// A Node's status calls a volume by this prefix, the driver, `^` and the handle.
+const CSI_PREFIX: &str = "kubernetes.io/csi/";
 
 /// A volume that a pod on the node needs attached.
 #[derive(Clone, Debug)]
@@ -95,6 +103,24 @@ pub(super) fn plan(
     steps
 }
 
+/// Whether an attachment that no pod has needed for `unused_for` may be deleted. Detaching a mounted
+/// volume corrupts it, so the node must have unmounted it or be presumed dead.
+pub(super) fn may_detach(node: &Node, attachment: &str, unused_for: Duration) -> bool {
+    let node_name = node.metadata.name.as_deref().unwrap_or_default();
+    let in_use = node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten());
+    let mut in_use = in_use.filter_map(|name| name.strip_prefix(CSI_PREFIX)?.split_once('^'));
+    !in_use.any(|(driver, handle)| name_of(handle, driver, node_name) == attachment)
+        || nodes::is_out_of_service(node)
+        || !nodes::is_ready(node) && unused_for >= UNMOUNT_WAIT_MAX
+}
+
+/// A volume's entry in a Node's `status.volumesAttached`.
+pub(super) fn status_entry(volume: &PersistentVolume) -> Option<AttachedVolume> {
+    let csi = volume.spec.as_ref()?.csi.as_ref()?;
+    let name = format!("{CSI_PREFIX}{}^{}", csi.driver, csi.volume_handle);
+    Some(AttachedVolume { name, device_path: String::new() })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -110,6 +136,24 @@ mod tests {
             volume: Arc::new(from(json!({"metadata": {"name": volume}, "spec": {
                 "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": volume}}}))),
             pod: Arc::new(Pod::default()),
+        }
+    }
+
+    #[test]
+    fn a_mounted_volume_is_detached_only_from_a_lost_node() {
+        for (mounted, ready, taint, seconds, expected) in [
+            ("other", "True", "x", 0, true),
+            ("v", "True", "x", 9_999, false),
+            ("v", "Unknown", "x", 359, false),
+            ("v", "Unknown", "x", 360, true),
+            ("v", "Unknown", "node.kubernetes.io/out-of-service", 0, true),
+        ] {
+            let node: Node = from(json!({"metadata": {"name": "a"},
+                "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+                "status": {"volumesInUse": [format!("kubernetes.io/csi/d^{mounted}")],
+                           "conditions": [{"type": "Ready", "status": ready}]}}));
+            let may = may_detach(&node, &name_of("v", "d", "a"), Duration::from_secs(seconds));
+            assert_eq!(may, expected, "{mounted} {ready} {taint} {seconds}");
         }
     }
 
