@@ -101,6 +101,11 @@ impl Reconcile for LocalPath {
             return Ok(None);
         }
         let Some(claim) = self.claims.get(key) else { return Ok(None) };
+        if let Some(volume) =
+            volume_of(&claim).and_then(|name| self.volumes.get(&Key::new("", name)))
+        {
+            return self.expand(&claim, &volume).await.map(|()| None);
+        }
         let is_due = volume_of(&claim).is_none() && claim.metadata.deletion_timestamp.is_none();
         let class = self.classes.get(&Key::new("", class_of_claim(&claim)));
         // The claim's owner can write its annotations, but not the class.
@@ -145,6 +150,27 @@ impl LocalPath {
         let name = volume.metadata.name.unwrap_or_default();
         let message = format!("Successfully provisioned volume {name}");
         tell(EventType::Normal, "ProvisioningSucceeded", message);
+        Ok(())
+    }
+
+    /// Grants a larger request. A directory has no size, so only the two objects change.
+    async fn expand(
+        &self,
+        claim: &PersistentVolumeClaim,
+        volume: &PersistentVolume,
+    ) -> Result<(), Error> {
+        let Some(size) = plan::expansion(claim, volume).filter(|_| is_ours(volume)) else {
+            return Ok(());
+        };
+        let (mut claim, mut volume) = (claim.clone(), volume.clone());
+        let capacity = [("storage".to_owned(), size)];
+        volume.spec.get_or_insert_default().capacity = Some(capacity.clone().into());
+        claim.status.get_or_insert_default().capacity = Some(capacity.into());
+        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
+        volumes.replace(&Key::of(&volume).name, &PostParams::default(), &volume).await?;
+        let Key { namespace, name } = Key::of(&claim);
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
+        claims.replace_status(&name, &PostParams::default(), &claim).await?;
         Ok(())
     }
 

@@ -4,7 +4,9 @@
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::events::reference_to;
+use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation};
 use serde_json::json;
 
@@ -68,6 +70,17 @@ pub(crate) fn volume(
 /// The name of the volume that is made for a claim.
 pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// The size that a bound claim requests, if that is more than it has.
+pub(super) fn expansion(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Option<Quantity> {
+    let requested = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?;
+    let granted = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?;
+    let is_bound = kijabi_client::volumes::is_bound_to(volume, claim);
+    (is_bound && whole(requested) > whole(granted)).then(|| requested.clone())
 }
 
 #[cfg(test)]
