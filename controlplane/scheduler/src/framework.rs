@@ -120,6 +120,8 @@ pub enum Reason {
     VolumeGone,
     /// There is no volume for a claim, and none can be made.
     NoVolume,
+    /// The driver reports too little free space there.
+    NoStorageCapacity,
     /// A volume of the pod is in another zone.
     VolumeZone,
     /// It would be uneven.
@@ -242,6 +244,7 @@ Self::Extender => "node(s) were not accepted by an extender", Self::NotNamed => 
                 "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"
             }
             Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
+Self::NoStorageCapacity => "node(s) did not have enough free storage",
             Self::VolumeZone => "node(s) had no available volume zone",
             Self::Spread => "node(s) didn't match pod topology spread constraints",
             Self::SpreadLabel => {

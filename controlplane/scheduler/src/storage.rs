@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use kijabi_client::Key;
 use kijabi_client::volumes::{SELECTED_NODE, annotation, volume_of};
 
@@ -33,6 +33,10 @@ pub struct Storage {
     pub classes: BTreeMap<Key, Arc<StorageClass>>,
     /// Which drivers each node has, and what they allow.
     pub csi_nodes: BTreeMap<Key, Arc<CSINode>>,
+    /// All CSI drivers.
+    pub csi_drivers: BTreeMap<Key, Arc<CSIDriver>>,
+    /// The free space that drivers report, per class and topology segment.
+    pub capacities: BTreeMap<Key, Arc<CSIStorageCapacity>>,
     /// By the pod's uid.
     reserved: BTreeMap<String, Reserved>,
 }

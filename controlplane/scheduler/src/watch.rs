@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
-};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use k8s_openapi::serde::de::DeserializeOwned;
 use kijabi_base::clock;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
@@ -62,14 +60,14 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
     let budgets = Cache::<PodDisruptionBudget>::new(&[]);
     let to = shared.clone();
     budgets.subscribe(move |change| on_budget(&to, change));
-    let claims = Cache::<PersistentVolumeClaim>::new(&[]);
-    follow_storage(shared, &claims, |storage| &mut storage.claims);
-    let volumes = Cache::<PersistentVolume>::new(&[]);
-    follow_storage(shared, &volumes, |storage| &mut storage.volumes);
-    let classes = Cache::<StorageClass>::new(&[]);
-    follow_storage(shared, &classes, |storage| &mut storage.classes);
-    let csi_nodes = Cache::<CSINode>::new(&[]);
-    follow_storage(shared, &csi_nodes, |storage| &mut storage.csi_nodes);
+    let storage = [
+        watch_storage("scheduler-claims", client, shared, term, |it| &mut it.claims),
+        watch_storage("scheduler-volumes", client, shared, term, |it| &mut it.volumes),
+        watch_storage("scheduler-storageclasses", client, shared, term, |it| &mut it.classes),
+        watch_storage("scheduler-csinodes", client, shared, term, |it| &mut it.csi_nodes),
+        watch_storage("scheduler-csidrivers", client, shared, term, |it| &mut it.csi_drivers),
+        watch_storage("scheduler-capacities", client, shared, term, |it| &mut it.capacities),
+    ];
 
     macro_rules! follow {
         ($name:literal, $cache:ident) => {
@@ -89,10 +87,6 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
     follow!("scheduler-replicationcontrollers", controllers);
     follow!("scheduler-namespaces", namespaces);
     follow!("scheduler-budgets", budgets);
-    follow!("scheduler-claims", claims);
-    follow!("scheduler-volumes", volumes);
-    follow!("scheduler-storageclasses", classes);
-    follow!("scheduler-csinodes", csi_nodes);
     let unfinished =
         watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
     spawn_watch("scheduler-pods", Api::all(client.clone()), unfinished, pods.clone(), term.clone());
@@ -107,11 +101,12 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
                 controllers.wait_synced(),
                 namespaces.wait_synced(),
                 budgets.wait_synced(),
-                claims.wait_synced(),
-                volumes.wait_synced(),
-                classes.wait_synced(),
-                csi_nodes.wait_synced(),
                 dynamic_resources::bind::watch(client, shared, term),
+                async {
+                    for mut synced in storage {
+                        let _ = synced.wait_for(|is_synced| *is_synced).await;
+                    }
+                },
                 pods.wait_synced(),
             )
         } => {}
@@ -283,11 +278,24 @@ fn on_budget(shared: &Shared, change: &Change<PodDisruptionBudget>) {
 }
 
 /// Keeps one kind of the picture's storage.
-fn follow_storage<K: Resource + Send + Sync + 'static>(
+/// Returns whether the kind has been listed.
+fn watch_storage<K>(
+    name: &'static str,
+    client: &Client,
     shared: &Arc<Shared>,
-    cache: &Cache<K>,
+    term: &Shutdown,
     of: fn(&mut Storage) -> &mut BTreeMap<Key, Arc<K>>,
-) {
+) -> tokio::sync::watch::Receiver<bool>
+where
+    K: Resource<DynamicType = ()>
+        + Clone
+        + DeserializeOwned
+        + std::fmt::Debug
+        + Send
+        + Sync
+        + 'static,
+{
+    let cache = Cache::<K>::new(&[]);
     let shared = shared.clone();
     cache.subscribe(move |change| {
         let key = Key::of(change.latest().as_ref());
@@ -302,6 +310,14 @@ fn follow_storage<K: Resource + Send + Sync + 'static>(
         shared.wake.notify_one();
         shared.storage_changed.notify_waiters();
     });
+    spawn_watch(
+        name,
+        Api::all(client.clone()),
+        watcher::Config::default(),
+        cache.clone(),
+        term.clone(),
+    );
+    cache.synced()
 }
 
 fn on_namespace(shared: &Shared, change: &Change<Namespace>) {

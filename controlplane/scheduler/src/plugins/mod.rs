@@ -22,8 +22,6 @@ pub mod volume_zone;
 use crate::framework::{PrepareFilter, PrepareScore};
 
 /// The filters of kube-scheduler's default profile, in its order.
-///
-/// Differs from Kubernetes: the room that CSI drivers report is not looked at.
 pub const FILTERS: &[(&str, PrepareFilter)] = &[
     ("NodeUnschedulable", node_unschedulable::prepare),
     ("NodeName", node_name::prepare),

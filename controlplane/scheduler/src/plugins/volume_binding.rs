@@ -13,6 +13,7 @@ use kijabi_client::volumes::{
     NO_PROVISIONER, Place, Search, WAIT_FOR_FIRST_CONSUMER, best_match, class_of_claim,
     class_of_volume, is_bound_to, is_complete, reaches, volume_of,
 };
+use kube::core::{Selector, SelectorExt as _};
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
@@ -29,6 +30,8 @@ struct Waiting {
     selected: Option<String>,
     /// Volumes that may suit it somewhere.
     volumes: Vec<Arc<PersistentVolume>>,
+    /// The nodes with space for a new volume; `None` if the driver does not report capacity.
+    space: Option<Vec<Selector>>,
 }
 
 #[derive(Default)]
@@ -99,7 +102,7 @@ pub fn decide(pod: &PodInfo, cluster: &Cluster, node: &str) -> Option<Reserved> 
     if volumes.waiting.is_empty() {
         return None;
     }
-    let chosen = volumes.choose(cluster.node(cluster.find(node)?))?;
+    let chosen = volumes.choose(cluster.node(cluster.find(node)?)).ok()?;
     Some(Reserved { node: node.to_owned(), ..chosen })
 }
 
@@ -130,6 +133,7 @@ impl Volumes {
                 };
                 all.waiting.push(Waiting {
                     claim: claim.clone(),
+                    space: space_for(claim, &class, storage),
                     class,
                     selected: storage.selected_node(claim),
                     volumes: storage.volumes.values().filter(may_suit).cloned().collect(),
@@ -140,13 +144,13 @@ impl Volumes {
         all
     }
 
-    /// What the waiting claims get on a node, or nothing if one of them can get none there.
-    fn choose(&self, node: &Node) -> Option<Reserved> {
+    /// What the waiting claims get on a node, or why one of them can get none there.
+    fn choose(&self, node: &Node) -> Result<Reserved, Reason> {
         let place = Place { name: &node.name, labels: &node.labels };
         let mut chosen = Reserved::default();
         for one in &self.waiting {
             if one.selected.as_ref().is_some_and(|selected| *selected != node.name) {
-                return None;
+                return Err(Reason::NoVolume);
             }
             let key = Key::of(&*one.claim);
             let name = |volume: &PersistentVolume| volume.metadata.name.clone().unwrap_or_default();
@@ -155,14 +159,34 @@ impl Volumes {
             };
             // A claim for which a volume is being made does not take another one.
             let volumes = one.volumes.iter().filter(|_| one.selected.is_none()).filter(is_left);
+            let has_space = || {
+                one.space.as_ref().is_none_or(|all| all.iter().any(|it| it.matches(&node.labels)))
+            };
             match best_match(&one.claim, volumes, Search::On(place)) {
                 Some(volume) => chosen.volumes.push((key, name(&volume))),
-                None if can_be_made(&one.class, &node.labels) => chosen.new.push(key),
-                None => return None,
+                None if !can_be_made(&one.class, &node.labels) => return Err(Reason::NoVolume),
+                None if has_space() => chosen.new.push(key),
+                None => return Err(Reason::NoStorageCapacity),
             }
         }
-        Some(chosen)
+        Ok(chosen)
     }
+}
+
+/// The topology segments whose CSIStorageCapacity fits a claim (KEP-1472).
+fn space_for(
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    storage: &Storage,
+) -> Option<Vec<Selector>> {
+    let driver = storage.csi_drivers.get(&Key::new("", class.provisioner.as_str()))?;
+    let fitting = storage.capacities.values().filter(|it| {
+        let limit = it.maximum_volume_size.as_ref().or(it.capacity.as_ref());
+        it.storage_class_name == class_of_claim(claim)
+            && limit.is_some_and(|limit| whole(limit) >= size(claim))
+    });
+    let segments = fitting.filter_map(|it| Selector::try_from(it.node_topology.clone()?).ok());
+    driver.spec.storage_capacity?.then(|| segments.collect())
 }
 
 /// Whether a class makes volumes for a node.
@@ -185,8 +209,8 @@ impl Filter for Volumes {
             Reason::VolumeGone
         } else if !self.bound.iter().all(|volume| reaches(volume, place)) {
             Reason::VolumeElsewhere
-        } else if self.choose(node).is_none() {
-            Reason::NoVolume
+        } else if let Err(reason) = self.choose(node) {
+            reason
         } else {
             return Ok(());
         };
