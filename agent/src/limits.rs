@@ -86,6 +86,8 @@ pub const CSI_DRIVERS_MAX: usize = 100;
 pub const CSI_CALL_MAX: Duration = Duration::from_secs(120);
 /// Time for a volume to be attached to the node (the kubelet's).
 pub const ATTACH_MAX: Duration = Duration::from_secs(10);
+/// Time for mounting an NFS export.
+pub const NFS_MOUNT_MAX: Duration = Duration::from_secs(120);
 /// Levels of folders in a volume that is given to a pod's group.
 pub const VOLUME_DEPTH_MAX: usize = 512;
 /// Files of one volume that are counted to find out how much it holds; the others are not.

@@ -9,8 +9,8 @@ use prost::Message;
 use tonic::transport::{Endpoint, Uri};
 
 use super::wire::{
-    Capabilities, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo, Nothing, PublishVolume, STAGES, Stage,
-    Undo,
+    Capabilities, EXPANDS, ExpandVolume, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo, Nothing,
+    PublishVolume, STAGES, Stage, Undo,
 };
 use crate::limits::CSI_CALL_MAX;
 
@@ -53,6 +53,15 @@ impl Driver {
     /// Whether it tells a volume for one pod from one for one node.
     pub(crate) fn knows_one_pod(&self) -> bool {
         self.can.contains(&KNOWS_ONE_POD)
+    }
+
+    /// Whether it implements `NodeExpandVolume`.
+    pub(crate) fn expands(&self) -> bool {
+        self.can.contains(&EXPANDS)
+    }
+
+    pub(crate) async fn expand(&self, request: ExpandVolume) -> Result<(), String> {
+        self.ask("/csi.v1.Node/NodeExpandVolume", request).await
     }
 
     pub(crate) async fn stage(&self, request: Stage) -> Result<(), String> {

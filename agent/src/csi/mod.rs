@@ -5,11 +5,12 @@
 //! socket of the same name, so sockets are known by when they were made, too.
 
 mod driver;
+pub(crate) mod record;
 pub(crate) mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
@@ -41,6 +42,10 @@ pub(crate) struct Drivers {
     pub(crate) dra: Arc<crate::dra::Plugins>,
     known: Arc<RwLock<BTreeMap<String, Arc<Driver>>>>,
     turns: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
+    /// Unset if the agent runs without an API server.
+    pub(crate) client: Arc<OnceLock<kube::Client>>,
+    /// The Node's `status.volumesInUse`; `None` until a write has succeeded, and after one has failed.
+    in_use: Arc<tokio::sync::Mutex<Option<BTreeSet<String>>>>,
 }
 
 /// When a socket was made: seconds and nanoseconds.
@@ -63,6 +68,8 @@ impl Drivers {
             dra: Arc::default(),
             known: Arc::default(),
             turns: Arc::default(),
+            client: Arc::default(),
+            in_use: Arc::default(),
         }
     }
 
@@ -93,9 +100,29 @@ impl Drivers {
         turn.lock_owned().await
     }
 
+    /// Brings the Node's `status.volumesInUse` in line with the records on disk. The attach/detach
+    /// controller leaves those volumes attached. A failed write is retried in the background.
+    pub(crate) async fn report_in_use(&self) -> Result<(), String> {
+        let Some(client) = self.client.get() else { return Ok(()) };
+        let mut reported = self.in_use.lock().await;
+        let names: BTreeSet<String> = record::all(&self.root)
+            .iter()
+            .filter(|it| it.attached_to.as_deref() == Some(self.node()))
+            .map(|it| format!("kubernetes.io/csi/{}^{}", it.driver_name, it.volume_handle))
+            .collect();
+        if reported.take().as_ref() != Some(&names) {
+            let patch = Patch::Merge(json!({"status": {"volumesInUse": names}}));
+            let nodes: Api<Node> = Api::all(client.clone());
+            let written = nodes.patch_status(&self.node, &PatchParams::default(), &patch).await;
+            written.map_err(|error| format!("cannot report the volumes in use: {error}"))?;
+        }
+        *reported = Some(names);
+        Ok(())
+    }
+
     /// Registers drivers as they come and go, until `shutdown`.
     /// The CSINode is kept if there is a client.
-    pub(crate) async fn run(self, client: Option<kube::Client>, shutdown: Shutdown) {
+    pub(crate) async fn run(self, shutdown: Shutdown) {
         for folder in ["plugins", "plugins_registry", "pods"] {
             if let Err(error) = std::fs::create_dir_all(self.root.join(folder)) {
                 tracing::warn!(%error, folder, "there will be no CSI drivers on this node");
@@ -107,14 +134,18 @@ impl Drivers {
         let work = async {
             loop {
                 is_told &= !self.look(&mut plugins).await;
-                if let Some(client) = client.as_ref().filter(|_| !is_told) {
+                if let Some(client) = self.client.get().filter(|_| !is_told) {
                     match self.tell(client).await {
                         Ok(()) => is_told = true,
                         Err(error) => tracing::debug!(%error, "the CSINode is not up to date"),
                     }
                 }
-                if let Some(client) = &client {
+                if let Some(client) = self.client.get() {
                     self.dra.wipe_slices(client, &self.node).await;
+                }
+                let is_stale = self.in_use.lock().await.is_none();
+                if is_stale && let Err(error) = self.report_in_use().await {
+                    tracing::debug!(error, "the node's status is not up to date");
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }

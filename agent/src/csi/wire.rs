@@ -70,6 +70,8 @@ pub(crate) struct Rpc {
 
 /// `STAGE_UNSTAGE_VOLUME`.
 pub(crate) const STAGES: i32 = 1;
+/// `EXPAND_VOLUME`.
+pub(crate) const EXPANDS: i32 = 3;
 /// `SINGLE_NODE_MULTI_WRITER`.
 pub(crate) const KNOWS_ONE_POD: i32 = 5;
 /// `VOLUME_MOUNT_GROUP`.
@@ -78,6 +80,8 @@ pub(crate) const MOUNTS_FOR_GROUP: i32 = 6;
 /// How a volume is used.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VolumeCapability {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) block: Option<Nothing>,
     #[prost(message, optional, tag = "2")]
     pub(crate) mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]
@@ -143,4 +147,26 @@ pub(crate) struct PublishVolume {
     pub(crate) secrets: HashMap<String, String>,
     #[prost(map = "string, string", tag = "8")]
     pub(crate) volume_context: HashMap<String, String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ExpandVolume {
+    #[prost(string, tag = "1")]
+    pub(crate) volume_id: String,
+    #[prost(string, tag = "2")]
+    pub(crate) volume_path: String,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) capacity_range: Option<CapacityRange>,
+    #[prost(string, tag = "4")]
+    pub(crate) staging_target_path: String,
+    #[prost(message, optional, tag = "5")]
+    pub(crate) volume_capability: Option<VolumeCapability>,
+    #[prost(map = "string, string", tag = "6")]
+    pub(crate) secrets: HashMap<String, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CapacityRange {
+    #[prost(int64, tag = "1")]
+    pub(crate) required_bytes: i64,
 }

@@ -4,6 +4,7 @@
 //! claims and volumes come together, or who made a volume.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +12,15 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
+use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
 
 use super::folders::Folders;
-use super::{blocking, csi, host_path, is_mounted, ownership};
+use super::{blocking, csi, expand, host_path, is_mounted, ownership};
 use crate::api::{ApiError, ObjectSource};
 use crate::csi::Drivers;
-use crate::limits::OBJECT_SYNC_MAX;
+use crate::limits::{NFS_MOUNT_MAX, OBJECT_SYNC_MAX};
 
 /// Wait before the API is asked again. A node may read a claim only once the API server knows that a pod
 /// there uses it, which can be a moment later.
@@ -27,14 +29,23 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// What is ready for which pod, by its uid and the volume's name.
 #[derive(Clone)]
 pub(super) struct Claims {
-    ready: Arc<Mutex<BTreeMap<(String, String), PathBuf>>>,
+    ready: Arc<Mutex<BTreeMap<(String, String), Ready>>>,
     folders: Folders,
     pub(super) drivers: Drivers,
+}
+
+/// A volume that has been set up for a pod.
+#[derive(Clone)]
+enum Ready {
+    Path(PathBuf),
+    /// With the claim's capacity in bytes when it was last read.
+    Csi(Arc<csi::Published>, Option<i64>),
 }
 
 /// What stands behind a pod's volume.
 enum Behind {
     Folder(PathBuf),
+    Device(PathBuf),
     HostPath(HostPathVolumeSource),
     Nfs(NFSVolumeSource, Vec<String>),
     Csi(Box<csi::Wanted>),
@@ -70,9 +81,38 @@ impl Claims {
     ) -> Result<PathBuf, String> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let key = (uid, volume.name.clone());
-        if let Some(place) = self.ready.lock().get(&key) {
-            return Ok(place.clone());
-        }
+        let known = self.ready.lock().get(&key).cloned();
+        let is_new = known.is_none();
+        let mut ready = match known {
+            Some(ready) => ready,
+            None => Box::pin(self.set_up(pod, volume, folder, source)).await?,
+        };
+        let place = match &mut ready {
+            Ready::Path(path) => path.clone(),
+            Ready::Csi(published, bytes) => {
+                if !is_new {
+                    Box::pin(published.republish(&self.drivers, pod, source)).await?;
+                }
+                let Key { namespace, name } = Key::of(pod);
+                if let Some(claim) = claim_name(&name, volume) {
+                    let claim = Key::new(namespace, claim);
+                    Box::pin(expand::reconcile(&self.drivers, published, &claim, bytes, source))
+                        .await?;
+                }
+                published.record.target()
+            }
+        };
+        self.ready.lock().insert(key, ready);
+        Ok(place)
+    }
+
+    async fn set_up(
+        &self,
+        pod: &Pod,
+        volume: &Volume,
+        folder: &Path,
+        source: &dyn ObjectSource,
+    ) -> Result<Ready, String> {
         let behind = match volume {
             Volume { nfs: Some(nfs), .. } => Behind::Nfs(nfs.clone(), Vec::new()),
             Volume { csi: Some(inline), .. } => {
@@ -82,6 +122,7 @@ impl Claims {
         };
         let place = match behind {
             Behind::HostPath(host) => blocking(move || host_path(&host)).await?,
+            Behind::Device(path) => path,
             Behind::Folder(path) => {
                 let mark = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
                 give_to_group(pod, volume, path, mark).await?
@@ -92,11 +133,11 @@ impl Claims {
             }
             Behind::Csi(wanted) => {
                 let group = group_of(pod).filter(|_| !is_read_only(volume));
-                csi::mount(&self.drivers, pod, &wanted, group, source).await?
+                let published = csi::mount(&self.drivers, pod, &wanted, group, source).await?;
+                return Ok(Ready::Csi(Arc::new(published), None));
             }
         };
-        self.ready.lock().insert(key, place.clone());
-        Ok(place)
+        Ok(Ready::Path(place))
     }
 
     async fn find(
@@ -123,19 +164,25 @@ impl Claims {
         if !is_bound_to(&persistent, &found) {
             return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
         }
-        self.behind(persistent)
+        check_mode(pod, &volume.name, is_block(&persistent))?;
+        self.behind(persistent, is_read_only(volume))
     }
 
-    fn behind(&self, volume: PersistentVolume) -> Result<Behind, String> {
+    fn behind(&self, volume: PersistentVolume, read_only: bool) -> Result<Behind, String> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         let own = self.folders.make_own(&volume)?;
-        let spec = volume.spec.unwrap_or_default();
+        let is_block = is_block(&volume);
+        let mut spec = volume.spec.unwrap_or_default();
         if let Some(local) = spec.local {
             let path = own.unwrap_or_else(|| local.path.into());
-            if !path.exists() {
-                return Err(format!("path {:?} does not exist", path.display().to_string()));
-            }
-            return Ok(Behind::Folder(path));
+            let shown = path.display().to_string();
+            let found = path.metadata().map_err(|_| format!("path {shown:?} does not exist"))?;
+            return match (is_block, found.file_type().is_block_device()) {
+                (true, true) => Ok(Behind::Device(path)),
+                (false, false) => Ok(Behind::Folder(path)),
+                (true, false) => Err(format!("path {shown:?} is not a block device")),
+                (false, true) => Err(format!("path {shown:?} is a block device; mount it first")),
+            };
         }
         if let Some(host) = spec.host_path {
             return Ok(Behind::HostPath(host));
@@ -143,14 +190,40 @@ impl Claims {
         if let Some(nfs) = spec.nfs {
             return Ok(Behind::Nfs(nfs, spec.mount_options.unwrap_or_default()));
         }
-        if let Some(csi) = spec.csi {
-            let modes = spec.access_modes.unwrap_or_default();
-            let options = spec.mount_options.unwrap_or_default();
-            let wanted = csi::Wanted::persistent(name, csi, modes, options);
+        if let Some(mut csi) = spec.csi.take() {
+            csi.read_only = Some(read_only || csi.read_only.unwrap_or_default());
+            let wanted = csi::Wanted::persistent(name, csi, spec);
             return Ok(Behind::Csi(Box::new(wanted)));
         }
         Err(format!("the kind of persistent volume {name:?} is not supported by this node"))
     }
+}
+
+fn is_block(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
+}
+
+/// Checks that containers use a raw block volume as a device, and any other as a mount.
+fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
+    let mut containers =
+        pod.spec.iter().flat_map(|it| it.init_containers.iter().flatten().chain(&it.containers));
+    let (mode, field, is_misused) = if is_block {
+        (
+            "Block",
+            "volumeMounts",
+            containers.any(|it| it.volume_mounts.iter().flatten().any(|it| it.name == name)),
+        )
+    } else {
+        (
+            "Filesystem",
+            "volumeDevices",
+            containers.any(|it| it.volume_devices.iter().flatten().any(|it| it.name == name)),
+        )
+    };
+    if is_misused {
+        return Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"));
+    }
+    Ok(())
 }
 
 /// The volume of a claim whose binding is complete.
@@ -239,7 +312,9 @@ async fn mount_nfs(
     }
     // What comes from the API is never taken for an option of the program.
     command.arg("--").arg(format!("{server}:{}", nfs.path)).arg(&target);
-    let output = command.output().await.map_err(|error| format!("mount: {error}"))?;
+    let output = tokio::time::timeout(NFS_MOUNT_MAX, command.output()).await;
+    let output = output.map_err(|_| format!("mount: {server} does not respond"))?;
+    let output = output.map_err(|error| format!("mount: {error}"))?;
     if output.status.success() {
         return Ok(target);
     }

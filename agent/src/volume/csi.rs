@@ -1,43 +1,47 @@
-//! Volumes of CSI drivers: made ready for the node, then for each pod, and given back in that order.
+//! CSI volumes: staged for the node, published for each pod, and released in reverse order.
 //!
-//! Owns: what a driver is told, and the record of what it has done. The record lies beside the volume, so
-//! that an agent that was started anew can give back what an earlier one had mounted. Must not know: who
-//! attaches volumes to nodes.
+//! Owns: the requests to a driver and their order. Must not know: who attaches volumes to nodes.
+
+// Differs from Kubernetes: `NodeGetVolumeStats` is not called, and there are no SELinux mount options.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, CSIVolumeSource, Pod, SecretReference,
+    CSIPersistentVolumeSource, CSIVolumeSource, PersistentVolumeSpec, Pod, SecretReference,
 };
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use super::ownership;
 use crate::api::ObjectSource;
-use crate::csi::wire::{AccessMode, MountVolume, PublishVolume, Stage, Undo, VolumeCapability};
+use crate::csi::record::{self, Record};
+use crate::csi::wire::{
+    AccessMode, CapacityRange, ExpandVolume, MountVolume, Nothing, PublishVolume, Stage, Undo,
+    VolumeCapability,
+};
 use crate::csi::{Driver, Drivers};
+use crate::image::hex_sha256;
 use crate::limits::ATTACH_MAX;
 
 /// How often it is asked whether a volume is attached.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-const RECORD: &str = "vol_data.json";
+const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// What was done for a pod's volume.
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Record {
-    driver_name: String,
-    volume_handle: String,
-    /// Where it was made ready for the node, if the driver does that.
-    staging_path: Option<PathBuf>,
+/// A volume that is published for a pod.
+#[derive(Clone)]
+pub(super) struct Published {
+    pub(super) wanted: Wanted,
+    pub(super) record: Record,
+    about: CSIDriverSpec,
+    capability: VolumeCapability,
+    publish_context: HashMap<String, String>,
 }
 
 /// A volume as a pod needs it.
+#[derive(Clone)]
 pub(super) struct Wanted {
     /// The name of its folder among the pod's.
     pub(super) name: String,
@@ -45,6 +49,7 @@ pub(super) struct Wanted {
     access_modes: Vec<String>,
     mount_options: Vec<String>,
     is_ephemeral: bool,
+    is_block: bool,
 }
 
 impl Wanted {
@@ -52,10 +57,16 @@ impl Wanted {
     pub(super) fn persistent(
         name: String,
         source: CSIPersistentVolumeSource,
-        access_modes: Vec<String>,
-        mount_options: Vec<String>,
+        spec: PersistentVolumeSpec,
     ) -> Self {
-        Self { name, source, access_modes, mount_options, is_ephemeral: false }
+        Self {
+            name,
+            source,
+            access_modes: spec.access_modes.unwrap_or_default(),
+            mount_options: spec.mount_options.unwrap_or_default(),
+            is_ephemeral: false,
+            is_block: spec.volume_mode.as_deref() == Some("Block"),
+        }
     }
 
     /// A volume that a pod has for itself.
@@ -64,7 +75,7 @@ impl Wanted {
         let place = pod.metadata.namespace.clone();
         let secret = inline.node_publish_secret_ref.as_ref();
         // The same in each try, and another one for each pod.
-        let id = hex(&[name, place.as_deref().unwrap_or_default(), uid]);
+        let id = hex(&[uid, name]);
         let source = CSIPersistentVolumeSource {
             driver: inline.driver.clone(),
             volume_handle: format!("csi-{id}"),
@@ -77,54 +88,158 @@ impl Wanted {
         };
         let access_modes = vec!["ReadWriteOnce".to_owned()];
         let name = name.to_owned();
-        Self { name, source, access_modes, mount_options: Vec::new(), is_ephemeral: true }
+        Self {
+            name,
+            source,
+            access_modes,
+            mount_options: Vec::new(),
+            is_ephemeral: true,
+            is_block: false,
+        }
     }
 
     fn capability(&self, driver: &Driver, group: Option<u32>) -> VolumeCapability {
-        let has = |mode: &str| self.access_modes.iter().any(|one| one == mode);
-        let mode = if has("ReadWriteMany") {
-            5
-        } else if has("ReadOnlyMany") {
-            3
-        } else if !driver.knows_one_pod() {
-            1
-        } else if has("ReadWriteOncePod") {
-            6
-        } else {
-            7
+        // The values of `VolumeCapability.AccessMode.Mode`. As with the kubelet, the first mode counts.
+        let mode = match self.access_modes.first().map(String::as_str) {
+            Some("ReadWriteMany") => 5,
+            Some("ReadOnlyMany") => 3,
+            _ if !driver.knows_one_pod() => 1,
+            Some("ReadWriteOncePod") => 6,
+            _ => 7,
         };
         let mount = MountVolume {
             fs_type: self.source.fs_type.clone().unwrap_or_default(),
             mount_flags: self.mount_options.clone(),
             volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
         };
-        VolumeCapability { mount: Some(mount), access_mode: Some(AccessMode { mode }) }
+        VolumeCapability {
+            block: self.is_block.then_some(Nothing {}),
+            mount: (!self.is_block).then_some(mount),
+            access_mode: Some(AccessMode { mode }),
+        }
+    }
+
+    /// The paths are the kubelet's, since drivers' manifests mount them.
+    fn record(
+        &self,
+        drivers: &Drivers,
+        driver: &Driver,
+        about: &CSIDriverSpec,
+        uid: &str,
+    ) -> Record {
+        let csi = &self.source;
+        let plugin = drivers.root().join("plugins/kubernetes.io/csi");
+        let staging = if self.is_block {
+            plugin.join("volumeDevices/staging").join(&self.name)
+        } else {
+            plugin.join(&csi.driver).join(hex(&[&csi.volume_handle])).join("globalmount")
+        };
+        let device = plugin.join("volumeDevices/publish").join(&self.name).join(uid);
+        let is_attached = !self.is_ephemeral && about.attach_required != Some(false);
+        Record {
+            driver_name: csi.driver.clone(),
+            volume_handle: csi.volume_handle.clone(),
+            attached_to: is_attached.then(|| drivers.node().to_owned()),
+            staging_path: (driver.stages() && !self.is_ephemeral).then_some(staging),
+            device_path: self.is_block.then_some(device),
+            directory: record::pod_directory(drivers.root(), uid).join(&self.name),
+        }
     }
 }
 
-/// The lower-case digits of a hash of texts.
+impl Published {
+    fn staging_path(&self) -> String {
+        self.record.staging_path.as_ref().map(|it| it.display().to_string()).unwrap_or_default()
+    }
+
+    fn attributes(&self) -> HashMap<String, String> {
+        self.wanted.source.volume_attributes.clone().unwrap_or_default().into_iter().collect()
+    }
+
+    async fn stage(&self, driver: &Driver, source: &dyn ObjectSource) -> Result<(), String> {
+        let request = Stage {
+            volume_id: self.record.volume_handle.clone(),
+            publish_context: self.publish_context.clone(),
+            staging_target_path: self.staging_path(),
+            volume_capability: Some(self.capability.clone()),
+            secrets: secrets(self.wanted.source.node_stage_secret_ref.as_ref(), source).await?,
+            volume_context: self.attributes(),
+        };
+        driver.stage(request).await
+    }
+
+    async fn publish(
+        &self,
+        driver: &Driver,
+        pod: &Pod,
+        source: &dyn ObjectSource,
+    ) -> Result<(), String> {
+        let csi = &self.wanted.source;
+        let mut request = PublishVolume {
+            volume_id: csi.volume_handle.clone(),
+            publish_context: self.publish_context.clone(),
+            staging_target_path: self.staging_path(),
+            target_path: self.record.target().display().to_string(),
+            volume_capability: Some(self.capability.clone()),
+            readonly: csi.read_only.unwrap_or_default(),
+            secrets: secrets(csi.node_publish_secret_ref.as_ref(), source).await?,
+            volume_context: self.attributes(),
+        };
+        let mut pod_info = about_pod(pod, &self.about, self.wanted.is_ephemeral, source).await?;
+        if self.about.service_account_token_in_secrets == Some(true) {
+            request.secrets.extend(pod_info.remove_entry(TOKENS_KEY));
+        }
+        request.volume_context.extend(pod_info);
+        driver.publish(request).await
+    }
+
+    /// Publishes the volume again, with fresh tokens, if its driver has `requiresRepublish`.
+    pub(super) async fn republish(
+        &self,
+        drivers: &Drivers,
+        pod: &Pod,
+        source: &dyn ObjectSource,
+    ) -> Result<(), String> {
+        if self.about.requires_republish != Some(true) {
+            return Ok(());
+        }
+        let driver = drivers.get(&self.record.driver_name)?;
+        let _turn = drivers.turn(&self.record.volume_handle).await;
+        self.publish(&driver, pod, source).await
+    }
+
+    /// Calls `NodeExpandVolume`.
+    pub(super) async fn expand(
+        &self,
+        driver: &Driver,
+        bytes: i64,
+        source: &dyn ObjectSource,
+    ) -> Result<(), String> {
+        let request = ExpandVolume {
+            volume_id: self.record.volume_handle.clone(),
+            volume_path: self.record.target().display().to_string(),
+            capacity_range: Some(CapacityRange { required_bytes: bytes }),
+            staging_target_path: self.staging_path(),
+            volume_capability: Some(self.capability.clone()),
+            secrets: secrets(self.wanted.source.node_expand_secret_ref.as_ref(), source).await?,
+        };
+        driver.expand(request).await
+    }
+}
+
+/// The SHA-256 of the concatenated texts, in hex.
 fn hex(texts: &[&str]) -> String {
-    use std::fmt::Write as _;
-
-    let mut hash = Sha256::new();
-    for text in texts {
-        hash.update(text);
-    }
-    hash.finalize().iter().fold(String::new(), |mut out, byte| {
-        let _ = write!(out, "{byte:02x}");
-        out
-    })
+    hex_sha256(texts.concat().as_bytes())
 }
 
-// Differs from Kubernetes: a volume that grows while it is mounted is not told to its driver on the node.
-/// Makes a volume ready for a pod, and gives its place.
+/// Waits for a volume to be attached, then stages and publishes it.
 pub(super) async fn mount(
     drivers: &Drivers,
     pod: &Pod,
     wanted: &Wanted,
     group: Option<u32>,
     source: &dyn ObjectSource,
-) -> Result<PathBuf, String> {
+) -> Result<Published, String> {
     let csi = &wanted.source;
     let driver = drivers.get(&csi.driver)?;
     let about = source.csi_driver(&csi.driver).await.map_err(|error| error.to_string())?;
@@ -134,61 +249,27 @@ pub(super) async fn mount(
         let name = &csi.driver;
         return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
     }
-    let publish_context = if wanted.is_ephemeral || about.attach_required == Some(false) {
-        HashMap::new()
-    } else {
-        attached(drivers, csi, source).await?
-    };
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let folder = folder_of(drivers.root(), uid).join(&wanted.name);
-    let target = folder.join("mount");
-    let staging_path = (driver.stages() && !wanted.is_ephemeral).then(|| {
-        let place = drivers.root().join("plugins/kubernetes.io/csi").join(&csi.driver);
-        place.join(hex(&[&csi.volume_handle])).join("globalmount")
-    });
-    let record = Record {
-        driver_name: csi.driver.clone(),
-        volume_handle: csi.volume_handle.clone(),
-        staging_path: staging_path.clone(),
-    };
+    let record =
+        wanted.record(drivers, &driver, &about, pod.metadata.uid.as_deref().unwrap_or_default());
     let _turn = drivers.turn(&csi.volume_handle).await;
-    // Before the driver does anything: what it did must be found again.
-    let io = |error: std::io::Error| format!("{}: {error}", folder.display());
-    std::fs::create_dir_all(&folder).map_err(io)?;
-    std::fs::write(folder.join(RECORD), json!(record).to_string()).map_err(io)?;
-    let mounts_group = group.filter(|_| driver.mounts_for_group());
-    let capability = Some(wanted.capability(&driver, mounts_group));
-    let attributes = csi.volume_attributes.clone().unwrap_or_default();
-    let volume_context: HashMap<_, _> = attributes.into_iter().collect();
-    let path_of = |path: &Path| path.display().to_string();
-    let staging = staging_path.as_deref().map(path_of).unwrap_or_default();
-    if let Some(staging_path) = &staging_path {
-        std::fs::create_dir_all(staging_path).map_err(io)?;
-        let request = Stage {
-            volume_id: csi.volume_handle.clone(),
-            publish_context: publish_context.clone(),
-            staging_target_path: staging.clone(),
-            volume_capability: capability.clone(),
-            secrets: secrets(csi.node_stage_secret_ref.as_ref(), source).await?,
-            volume_context: volume_context.clone(),
-        };
-        driver.stage(request).await?;
+    record.write().map_err(|error| format!("{}: {error}", record.directory.display()))?;
+    let mut publish_context = HashMap::new();
+    if record.attached_to.is_some() {
+        // First, so that an attachment that is seen afterwards stays.
+        drivers.report_in_use().await?;
+        publish_context = attached(drivers, csi, source).await?;
     }
-    let mut for_pod = volume_context;
-    for_pod.extend(about_pod(pod, &about, wanted.is_ephemeral, source).await?);
-    let request = PublishVolume {
-        volume_id: csi.volume_handle.clone(),
-        publish_context,
-        staging_target_path: staging,
-        target_path: path_of(&target),
-        volume_capability: capability,
-        readonly: csi.read_only.unwrap_or_default(),
-        secrets: secrets(csi.node_publish_secret_ref.as_ref(), source).await?,
-        volume_context: for_pod,
-    };
-    driver.publish(request).await?;
-    if let Some(group) = group.filter(|_| mounts_group.is_none() && is_given(&about, wanted)) {
-        let place = target.clone();
+    let mounts_group = group.filter(|_| driver.mounts_for_group());
+    let group =
+        group.filter(|_| mounts_group.is_none() && !wanted.is_block && is_given(&about, wanted));
+    let capability = wanted.capability(&driver, mounts_group);
+    let volume = Published { wanted: wanted.clone(), record, about, capability, publish_context };
+    if volume.record.staging_path.is_some() {
+        volume.stage(&driver, source).await?;
+    }
+    volume.publish(&driver, pod, source).await?;
+    if let Some(group) = group {
+        let place = volume.record.target();
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let policy = context.and_then(|it| it.fs_group_change_policy.as_deref());
         let is_by_top = policy == Some("OnRootMismatch");
@@ -200,7 +281,7 @@ pub(super) async fn mount(
         })
         .await?;
     }
-    Ok(target)
+    Ok(volume)
 }
 
 /// Whether the agent gives the volume's files to the pod's group.
@@ -291,58 +372,36 @@ async fn about_pod(
         tokens.insert(wanted.audience.clone(), json!(token));
     }
     if !tokens.is_empty() {
-        let key = "csi.storage.k8s.io/serviceAccount.tokens";
-        about.insert(key.to_owned(), serde_json::Value::from(tokens).to_string());
+        about.insert(TOKENS_KEY.to_owned(), serde_json::Value::from(tokens).to_string());
     }
     Ok(about)
 }
 
-fn folder_of(root: &Path, uid: &str) -> PathBuf {
-    root.join("pods").join(uid).join("volumes/kubernetes.io~csi")
-}
-
-fn records(folder: &Path) -> Vec<(PathBuf, Record)> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let read = |folder: PathBuf| {
-        let text = std::fs::read_to_string(folder.join(RECORD)).ok()?;
-        Some((folder, serde_json::from_str(&text).ok()?))
-    };
-    entries.filter_map(|entry| read(entry.path())).collect()
-}
-
-/// Whether another volume of a pod uses what was made ready for the node.
-fn is_used(root: &Path, staging_path: &Path, but: &Path) -> bool {
-    let pods = std::fs::read_dir(root.join("pods")).into_iter().flatten().flatten();
-    let mut all = pods.flat_map(|pod| records(&pod.path().join("volumes/kubernetes.io~csi")));
-    all.any(|(folder, record)| {
-        folder != but && record.staging_path.as_deref() == Some(staging_path)
-    })
-}
-
-/// Gives a pod's volumes back to their drivers.
+/// Unpublishes a pod's volumes, and unstages those that no other pod uses.
 pub(super) async fn unmount(drivers: &Drivers, uid: &str) -> Result<(), String> {
-    for (folder, record) in records(&folder_of(drivers.root(), uid)) {
+    for record in record::of_pod(drivers.root(), uid) {
         let driver = drivers.get(&record.driver_name)?;
         let _turn = drivers.turn(&record.volume_handle).await;
         let undo = |path: &Path| Undo {
             volume_id: record.volume_handle.clone(),
             path: path.display().to_string(),
         };
-        let target = folder.join("mount");
-        driver.unpublish(undo(&target)).await?;
-        // Only empty folders: a volume that is still mounted keeps its data.
-        let _ = std::fs::remove_dir(&target);
+        let io = |error: std::io::Error| format!("{}: {error}", record.directory.display());
+        driver.unpublish(undo(&record.target())).await?;
+        record.remove_target().map_err(io)?;
+        let shares_staging = |it: &Record| {
+            it.directory != record.directory && it.staging_path == record.staging_path
+        };
         if let Some(staging) = &record.staging_path
-            && !is_used(drivers.root(), staging, &folder)
+            && !record::all(drivers.root()).iter().any(shares_staging)
         {
             driver.unstage(undo(staging)).await?;
             let _ = std::fs::remove_dir(staging);
             let _ = staging.parent().map(std::fs::remove_dir);
         }
         // Last, so that whatever fails is done again.
-        let io = |error: std::io::Error| format!("{}: {error}", folder.display());
-        std::fs::remove_file(folder.join(RECORD)).map_err(io)?;
-        std::fs::remove_dir(&folder).map_err(io)?;
+        let removed = record.remove().map_err(io);
+        drivers.report_in_use().await.and(removed)?;
     }
     for folder in ["volumes/kubernetes.io~csi", "volumes", ""] {
         let _ = std::fs::remove_dir(drivers.root().join("pods").join(uid).join(folder));

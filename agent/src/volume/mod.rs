@@ -7,6 +7,7 @@
 pub mod atomic;
 pub(crate) mod claim;
 mod csi;
+mod expand;
 pub(crate) mod folders;
 mod huge_pages;
 pub(crate) mod image;
@@ -84,7 +85,10 @@ impl Volumes {
         client: Option<kube::Client>,
         shutdown: Shutdown,
     ) -> impl Future<Output = ()> + Send + use<> {
-        self.claims.drivers.clone().run(client, shutdown)
+        if let Some(client) = client {
+            self.claims.drivers.client.get_or_init(|| client);
+        }
+        self.claims.drivers.clone().run(shutdown)
     }
 
     /// The pods' resource claims, whose checkpoints live in the pods' directories.
@@ -230,17 +234,15 @@ impl Volumes {
         self.tokens.forget(uid);
         let folder = self.pod_folder(uid);
         image::release(&folder).await;
-        let removed = blocking(move || {
-            if !folder.exists() {
-                return Ok(());
-            }
-            unmount_below(&folder).map_err(|error| error.to_string())?;
-            std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())
-        })
-        .await;
-        removed?;
-        // Parts of these volumes were mounted below the folder.
-        self.claims.give_back(uid).await
+        if !folder.exists() {
+            return self.claims.give_back(uid).await;
+        }
+        // subPath mounts go before their CSI volumes. The directory goes last: it is how a restarted
+        // agent finds a pod that it has not finished with.
+        let mounts = folder.clone();
+        blocking(move || unmount_below(&mounts).map_err(|error| error.to_string())).await?;
+        self.claims.give_back(uid).await?;
+        blocking(move || std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())).await
     }
 
     /// Deletes a pod's logs.

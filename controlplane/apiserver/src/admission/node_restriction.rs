@@ -93,6 +93,7 @@ fn check(attributes: &Attributes<'_>, object: Option<&Value>) -> Result<(), ApiE
         ("", "pods") => pod(attributes, node, object),
         ("", "nodes") => own_node(attributes, node, object),
         ("", "persistentvolumes") => volume(attributes, node, object),
+        ("", "persistentvolumeclaims") => claim(attributes, node, object),
         ("coordination.k8s.io", "leases") => lease(attributes, node, object),
         ("resource.k8s.io", "resourceslices") if attributes.operation == Operation::Create => {
             let why = "can only create ResourceSlice with the same NodeName as the requesting node";
@@ -111,6 +112,25 @@ fn name_of<'a>(attributes: &Attributes<'a>, object: Option<&'a Value>) -> Option
         "" => object?["metadata"]["name"].as_str(),
         name => Some(name),
     }
+}
+
+/// A node may only report the progress of a volume's expansion.
+fn claim(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Option<String> {
+    let protected = |claim: &Value| {
+        let mut claim = claim.clone();
+        let resize = ["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"];
+        for (part, free) in
+            [("status", &resize[..]), ("metadata", &["resourceVersion", "managedFields"])]
+        {
+            if let Some(fields) = claim.get_mut(part).and_then(Value::as_object_mut) {
+                fields.retain(|name, _| !free.contains(&name.as_str()));
+            }
+        }
+        ["metadata", "spec", "status"].map(|part| claim.get_mut(part).map(Value::take))
+    };
+    (attributes.subresource != "status" || object.map(protected) != attributes.old.map(protected)).then(|| {
+        format!("node {node:?} is not allowed to update fields other than status.capacity and status.conditions")
+    })
 }
 
 fn is_on(pod: Option<&Value>, node: &str) -> bool {

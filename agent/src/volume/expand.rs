@@ -1,0 +1,100 @@
+//! The node's part of volume expansion (KEP-284, KEP-1790).
+//!
+//! The external resizer grows the disk and the PersistentVolume, and marks the claim. The node then has
+//! the driver grow the file system and records the new capacity in the claim's status.
+
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus as Status,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kijabi_client::Key;
+use kijabi_client::quantity::whole;
+use kijabi_client::volumes::annotation;
+use kube::api::{Api, PostParams};
+
+use super::csi::Published;
+use crate::api::ObjectSource;
+use crate::csi::Drivers;
+
+const STORAGE: &str = "storage";
+const PENDING: &str = "FileSystemResizePending";
+const ERROR: &str = "NodeResizeError";
+const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
+
+/// Expands a published volume if its claim asks for it.
+///
+/// `known_bytes` is the claim's capacity at the previous call. If it has grown since, another pod's
+/// node has finished the expansion of a shared volume, and this mount has to follow.
+pub(super) async fn reconcile(
+    drivers: &Drivers,
+    volume: &Published,
+    key: &Key,
+    known_bytes: &mut Option<i64>,
+    source: &dyn ObjectSource,
+) -> Result<(), String> {
+    let driver = drivers.get(&volume.record.driver_name).ok().filter(|it| it.expands());
+    let (Some(driver), Some(client)) = (driver, drivers.client.get()) else { return Ok(()) };
+    let _turn = drivers.turn(&volume.record.volume_handle).await;
+    let claim = source.claim(&key.namespace, &key.name).await.map_err(|it| it.to_string())?;
+    let Some(mut claim) = claim else { return Ok(()) };
+    let status = claim.status.get_or_insert_default();
+    if !is_pending(status) {
+        let bytes = status.capacity.as_ref().and_then(|it| it.get(STORAGE)).map_or(0, whole);
+        if known_bytes.is_some_and(|known| bytes > known)
+            && annotation(&claim.metadata, NOT_REQUIRED).is_none()
+        {
+            volume.expand(&driver, bytes, source).await?;
+        }
+        *known_bytes = Some(bytes);
+        return Ok(());
+    }
+    let persistent = source.volume(&volume.wanted.name).await.map_err(|it| it.to_string())?;
+    let Some(size) = persistent.and_then(|it| it.spec?.capacity?.remove(STORAGE)) else {
+        return Ok(());
+    };
+    let outcome = volume.expand(&driver, whole(&size), source).await;
+    match &outcome {
+        Ok(()) => {
+            *known_bytes = Some(whole(&size));
+            mark_finished(status, size);
+        }
+        Err(error) => mark_failed(status, error),
+    }
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
+    claims
+        .replace_status(&key.name, &PostParams::default(), &claim)
+        .await
+        .map_err(|it| it.to_string())?;
+    outcome
+}
+
+/// Resizers from before KEP-1790 set the condition only.
+fn is_pending(status: &Status) -> bool {
+    match status.allocated_resource_statuses.as_ref().and_then(|it| it.get(STORAGE)) {
+        Some(state) => state == "NodeResizePending" || state == "NodeResizeInProgress",
+        None => status.conditions.iter().flatten().any(|it| it.type_ == PENDING),
+    }
+}
+
+fn mark_finished(status: &mut Status, size: Quantity) {
+    status.capacity.get_or_insert_default().insert(STORAGE.to_owned(), size);
+    status.allocated_resource_statuses.get_or_insert_default().remove(STORAGE);
+    let of_resize = ["Resizing", "ControllerResizeError", PENDING, ERROR];
+    status.conditions.get_or_insert_default().retain(|it| !of_resize.contains(&it.type_.as_str()));
+}
+
+fn mark_failed(status: &mut Status, error: &str) {
+    let conditions = status.conditions.get_or_insert_default();
+    let since = conditions
+        .iter()
+        .find(|it| it.type_ == ERROR)
+        .and_then(|it| it.last_transition_time.clone());
+    conditions.retain(|it| it.type_ != ERROR);
+    conditions.push(PersistentVolumeClaimCondition {
+        type_: ERROR.to_owned(),
+        status: "True".to_owned(),
+        message: Some(format!("failed to expand pvc with {error}")),
+        last_transition_time: since.or_else(|| Some(kijabi_client::time::now_time())),
+        ..PersistentVolumeClaimCondition::default()
+    });
+}
