@@ -111,6 +111,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
         own: own_pods,
         names,
+        health_port: config.proxy_health_port,
     };
     directory.follow(&config.client, &shutdown);
     let (ready, services_are_there) = oneshot::channel();

@@ -68,6 +68,8 @@ pub struct Config {
     pub cluster_cidr: Option<String>,
     /// The address to report; without it the one the default route uses, or loopback.
     pub node_ip: Option<IpAddr>,
+    /// The port of the service proxy's `/healthz` and `/livez`, on all addresses; `None`: not served.
+    pub proxy_health_port: Option<u16>,
     /// Labels set on the Node beside the well-known ones.
     pub labels: BTreeMap<String, String>,
     /// Taints the Node is registered with.
@@ -110,6 +112,7 @@ impl Config {
             pod_cidr: None,
             cluster_cidr: None,
             node_ip: None,
+            proxy_health_port: Some(10256),
             labels: BTreeMap::new(),
             taints: Vec::new(),
             cluster_dns: Vec::new(),

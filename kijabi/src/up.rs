@@ -262,6 +262,8 @@ async fn agent_config(
     write_private(&key, serving.key_pem.as_bytes())?;
     write_private(&client_ca, pki.ca_pem().as_bytes())?;
     let mut config = kijabi_agent::Config::new(node_name, client, agent);
+    // A development cluster has no load balancer in front of it.
+    config.proxy_health_port = None;
     config.runtime_endpoint.clone_from(&args.container_runtime_endpoint);
     config.cluster_cidr = Some(args.cluster_cidr.clone());
     config.cluster_dns = dns_address(&args.api.service_cluster_ip_range);

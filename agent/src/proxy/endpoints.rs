@@ -23,6 +23,8 @@ pub(super) struct Targets {
     pub(super) all: Vec<SocketAddrV4>,
     /// For those that must stay on this one.
     pub(super) local: Vec<SocketAddrV4>,
+    /// How many local endpoints are ready. Load balancers must leave a node with only draining ones.
+    pub(super) local_ready: usize,
 }
 
 struct Candidate<'a> {
@@ -54,7 +56,8 @@ pub(super) fn targets<'a>(
     }
     let near = nearness(found.values(), place);
     let all = usable(&found, |it| near.is_none_or(|near| near(it.endpoint, place)));
-    Targets { all, local: usable(&found, |it| it.is_local) }
+    let local_ready = found.values().filter(|it| it.is_local && it.is_ready).count();
+    Targets { all, local: usable(&found, |it| it.is_local), local_ready }
 }
 
 fn candidate<'a>(endpoint: &'a Endpoint, place: &Place) -> Candidate<'a> {

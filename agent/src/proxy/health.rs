@@ -1,11 +1,11 @@
-//! The ports where load balancers ask whether this node has endpoints of a service.
-//!
-//! Owns: one small HTTP server for each `healthCheckNodePort`, with kube-proxy's answers.
+//! Health checks for load balancers, in kube-proxy's formats: of the proxy itself (`/healthz` and
+//! `/livez`, KEP-3836), and of each Service with a `healthCheckNodePort`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
@@ -13,8 +13,11 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use jiff::Timestamp;
+use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
@@ -23,9 +26,56 @@ use crate::limits::{HEADER_MAX, HEALTH_CONNECTIONS_MAX};
 /// A service and how many endpoints of it this node has.
 type Asked = (Key, usize);
 
+/// The proxy is unhealthy once a change has waited this long (kube-proxy's value).
+const SYNC_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// The health of the proxy.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    last_updated: Option<Timestamp>,
+    pending_since: Option<Instant>,
+    /// The node is about to be removed, so load balancers should drain it.
+    pub(super) is_draining: bool,
+}
+
+impl Health {
+    pub(super) fn sync_started(&mut self) {
+        self.pending_since.get_or_insert_with(clock::now);
+    }
+
+    pub(super) fn sync_succeeded(&mut self) {
+        (self.pending_since, self.last_updated) = (None, Some(crate::time::now()));
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.pending_since.is_none_or(|since| since.elapsed() < SYNC_DELAY_MAX)
+    }
+
+    fn answer(&self, path: &str) -> Response<Full<Bytes>> {
+        let mut body = serde_json::json!({
+            "lastUpdated": self.last_updated.unwrap_or_default().to_string(),
+            "currentTime": crate::time::now().to_string(),
+            "healthy": self.is_healthy(),
+        });
+        match path {
+            "/livez" => json_response(self.is_healthy(), &body),
+            "/healthz" => {
+                body["nodeEligible"] = (!self.is_draining).into();
+                json_response(self.is_healthy() && !self.is_draining, &body)
+            }
+            _ => {
+                let mut response = Response::new(Full::from("404 page not found\n"));
+                *response.status_mut() = StatusCode::NOT_FOUND;
+                response
+            }
+        }
+    }
+}
+
 /// The servers, by port.
 #[derive(Debug)]
 pub(super) struct Servers {
+    pub(super) health: Arc<Mutex<Health>>,
     running: BTreeMap<u16, (watch::Sender<Asked>, Shutdown)>,
     connections: Arc<Semaphore>,
     shutdown: Shutdown,
@@ -36,7 +86,21 @@ pub(super) struct Servers {
 impl Servers {
     pub(super) fn new(shutdown: Shutdown) -> Self {
         let connections = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
-        Self { running: BTreeMap::new(), connections, shutdown }
+        Self { health: Arc::default(), running: BTreeMap::new(), connections, shutdown }
+    }
+
+    /// Serves the proxy's own health. If the port is taken, Services work all the same.
+    pub(super) async fn serve_health(&self, port: u16) {
+        match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+            Ok(listener) => {
+                let health = self.health.clone();
+                let answer = move |path: &str| health.lock().answer(path);
+                let serving =
+                    serve(listener, answer, self.connections.clone(), self.shutdown.clone());
+                tasks::spawn_until("proxy-health", self.shutdown.clone(), serving);
+            }
+            Err(error) => tracing::warn!(%error, port, "cannot serve the proxy's health"),
+        }
     }
 
     /// Makes exactly these ports answer.
@@ -61,7 +125,9 @@ impl Servers {
                 }
             };
             let ((told, state), stop) = (watch::channel(asked), self.shutdown.child());
-            let serving = serve(listener, state, self.connections.clone(), stop.clone());
+            let health = self.health.clone();
+            let answer = move |_: &str| answer(&state.borrow(), health.lock().is_healthy());
+            let serving = serve(listener, answer, self.connections.clone(), stop.clone());
             tasks::spawn_until("health-port", stop.clone(), serving);
             self.running.insert(port, (told, stop));
         }
@@ -70,22 +136,22 @@ impl Servers {
 
 async fn serve(
     listener: TcpListener,
-    state: watch::Receiver<Asked>,
+    answer: impl Fn(&str) -> Response<Full<Bytes>> + Clone + Send + Sync + 'static,
     connections: Arc<Semaphore>,
     stop: Shutdown,
 ) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // Out of descriptors: others have to close theirs first.
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
         // Only now: a port that nobody asks at must not hold one that others need.
         let Ok(place) = connections.clone().acquire_owned().await else { return };
-        let state = state.clone();
+        let answer = answer.clone();
         tasks::spawn_until("health-connection", stop.clone(), async move {
-            let service = hyper::service::service_fn(move |_: Request<Incoming>| {
-                let answer = answer(&state.borrow());
+            let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+                let answer = answer(request.uri().path());
                 async move { Ok::<_, Infallible>(answer) }
             });
             // One question a connection: whoever stays would keep a place.
@@ -97,17 +163,22 @@ async fn serve(
     }
 }
 
-fn answer((service, local): &Asked) -> Response<Full<Bytes>> {
+fn answer((service, local): &Asked, is_healthy: bool) -> Response<Full<Bytes>> {
     let body = serde_json::json!({
         "service": {"namespace": service.namespace, "name": service.name},
         "localEndpoints": local,
-        "serviceProxyHealthy": true,
+        "serviceProxyHealthy": is_healthy,
     });
-    let code = if *local > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut response = json_response(*local > 0 && is_healthy, &body);
+    response.headers_mut().insert("x-load-balancing-endpoint-weight", (*local).into());
+    response
+}
+
+fn json_response(is_ok: bool, body: &serde_json::Value) -> Response<Full<Bytes>> {
+    let code = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let response = Response::builder()
         .status(code)
         .header(header::CONTENT_TYPE, "application/json")
-        .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
-        .header("X-Load-Balancing-Endpoint-Weight", local.to_string());
+        .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     response.body(Full::from(body.to_string())).expect("the headers are well-formed")
 }

@@ -48,6 +48,21 @@ pub(super) async fn filter_bridges() -> bool {
     is_on(FILTER_BRIDGES) || std::fs::write(FILTER_BRIDGES, "1").is_ok()
 }
 
+/// Raises the size of the connection tracking table to kube-proxy's default. The kernel's own is
+/// small enough on a small machine for one busy pod to fill it, and then all new connections fail.
+pub(super) fn size_conntrack() {
+    const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let wanted = (cores * 32_768).clamp(131_072, 1_048_576);
+    let current =
+        std::fs::read_to_string(SETTING).ok().and_then(|it| it.trim().parse::<usize>().ok());
+    if current.is_some_and(|current| (1..wanted).contains(&current))
+        && let Err(error) = std::fs::write(SETTING, wanted.to_string())
+    {
+        tracing::warn!(%error, wanted, "cannot raise nf_conntrack_max");
+    }
+}
+
 /// Gives back what this agent has changed for loopback addresses.
 pub(super) fn restore(paths: &Paths) {
     let mark = mark(paths);

@@ -13,8 +13,7 @@
 //! conntrack.rs   flows of UDP that lead to endpoints which are gone
 //! ```
 //!
-// Differs from Kubernetes: the proxy is a part of the node agent, knows IPv4 only, and has no port for
-// its own health.
+// Differs from Kubernetes: the proxy is a part of the node agent, and knows IPv4 only.
 
 mod conntrack;
 mod endpoints;
@@ -26,12 +25,15 @@ mod table;
 mod tests;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
+use kijabi_client::cache::{Cache, spawn_watch};
+use kube::runtime::watcher;
 use tokio::sync::oneshot;
 
 use self::endpoints::Place;
@@ -42,11 +44,11 @@ use crate::Error;
 use crate::command::{command, with_input};
 use crate::containerd::Paths;
 use crate::containerd::network::Cidr;
-use crate::services::Directory;
+use crate::services::{Changes, Directory};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How often it is looked whether somebody has removed the table, or the node has another zone.
+/// How often it is looked whether somebody has removed the table.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// Wait after a transaction that was refused; doubled up to [`LOOK_EVERY`].
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -62,6 +64,8 @@ pub(crate) struct Proxy {
     pub(crate) own: Option<Cidr>,
     /// The service address of the cluster's names, and the port where this agent answers for it.
     pub(crate) names: Option<(Ipv4Addr, u16)>,
+    /// The port of `/healthz` and `/livez`.
+    pub(crate) health_port: Option<u16>,
 }
 
 /// What the kernel has been told.
@@ -81,6 +85,7 @@ impl Proxy {
     /// table is there.
     pub(crate) async fn run(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
         let changes = self.directory.changes();
+        let nodes = self.watch_node(changes.clone(), &shutdown);
         tokio::select! {
             () = shutdown.wait() => return,
             () = self.directory.wait_synced() => {}
@@ -89,16 +94,29 @@ impl Proxy {
         changes.add(all());
         let mut state = State {
             table: Table::default(),
-            around: Around { place: self.place(None).await, cluster: self.cluster },
+            around: Around {
+                place: Place { node: self.node.clone(), zone: None },
+                cluster: self.cluster,
+            },
             frame: self.frame().await,
             leftovers: Leftovers::default(),
             is_unknown: true,
         };
         let mut servers = Servers::new(shutdown.clone());
+        if let Some(port) = self.health_port {
+            servers.serve_health(port).await;
+        }
         let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
         let mut next_look = clock::now() + LOOK_EVERY;
         loop {
             let (began, mut change) = (clock::now(), Change::default());
+            let (zone, is_draining) = zone_and_draining(nodes.all().first().map(AsRef::as_ref));
+            if zone != state.around.place.zone {
+                state.around.place.zone = zone;
+                changes.add(all());
+            }
+            servers.health.lock().is_draining = is_draining;
+            servers.health.lock().sync_started();
             for key in changes.take() {
                 let service = self.directory.services.get(&key);
                 let slices = self.directory.slices_of(&key);
@@ -108,7 +126,9 @@ impl Proxy {
             }
             let due = match state.write(change).await {
                 Ok(()) => {
+                    servers.health.lock().sync_succeeded();
                     if let Some(ready) = ready.take() {
+                        kernel::size_conntrack();
                         kernel::route_loopback(&self.paths);
                         // Nobody may wait for it any more.
                         let _ = ready.send(());
@@ -129,11 +149,6 @@ impl Proxy {
                     if clock::now() >= next_look {
                         next_look = clock::now() + LOOK_EVERY;
                         state.is_unknown |= !is_there(&state.frame.table).await;
-                        let place = self.place(Some(&state.around.place)).await;
-                        if place != state.around.place {
-                            state.around.place = place;
-                            changes.add(all());
-                        }
                     }
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
@@ -153,17 +168,35 @@ impl Proxy {
         }
     }
 
-    /// Where the node is; if nobody says so now, where it was.
-    async fn place(&self, known: Option<&Place>) -> Place {
-        let nodes: kube::Api<Node> = kube::Api::all(self.client.clone());
-        let zone = match nodes.get_metadata(&self.node).await {
-            Ok(node) => {
-                node.metadata.labels.and_then(|mut it| it.remove("topology.kubernetes.io/zone"))
+    /// Watches this node's Node, and wakes the proxy when a change matters to it.
+    fn watch_node(&self, changes: Arc<Changes>, shutdown: &Shutdown) -> Arc<Cache<Node>> {
+        let nodes = Cache::<Node>::new(&[]);
+        nodes.subscribe(move |change| {
+            if zone_and_draining(change.old.as_deref()) != zone_and_draining(change.new.as_deref())
+            {
+                changes.add([]);
             }
-            Err(_) => known.and_then(|it| it.zone.clone()),
-        };
-        Place { node: self.node.clone(), zone }
+        });
+        let own = watcher::Config::default().fields(&format!("metadata.name={}", self.node));
+        spawn_watch(
+            "proxy-node",
+            kube::Api::all(self.client.clone()),
+            own,
+            nodes.clone(),
+            shutdown.clone(),
+        );
+        nodes
     }
+}
+
+/// The node's zone, and whether it is about to be removed.
+fn zone_and_draining(node: Option<&Node>) -> (Option<String>, bool) {
+    let Some(node) = node else { return (None, false) };
+    let zone = node.metadata.labels.as_ref().and_then(|it| it.get("topology.kubernetes.io/zone"));
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let is_draining = node.metadata.deletion_timestamp.is_some()
+        || taints.any(|it| it.key == "ToBeDeletedByClusterAutoscaler");
+    (zone.cloned(), is_draining)
 }
 
 // === impl State ===
@@ -220,10 +253,9 @@ fn table_name(paths: &Paths) -> String {
 }
 
 async fn is_there(table: &str) -> bool {
-    let output = command("nft").args(["list", "tables", "ip"]).output().await;
-    output.is_ok_and(|it| {
-        String::from_utf8_lossy(&it.stdout).lines().any(|line| line.ends_with(table))
-    })
+    // Listing the tables would make nft load every rule.
+    let output = command("nft").args(["list", "chain", "ip", table, "refuse"]).output().await;
+    output.is_ok_and(|it| it.status.success())
 }
 
 async fn nft(commands: &str) -> Result<(), Error> {

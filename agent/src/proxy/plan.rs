@@ -132,7 +132,7 @@ pub(super) fn rules<'a>(
         port.guard(spec, &balancers, &mut rules);
         if spec.external_traffic_policy.as_deref() == Some("Local") {
             let health = spec.health_check_node_port.and_then(|it| u16::try_from(it).ok());
-            let local = port.targets.local.len().max(rules.health.map_or(0, |(_, local)| local));
+            let local = port.targets.local_ready.max(rules.health.map_or(0, |(_, local)| local));
             rules.health = health.filter(|it| *it > 0).map(|health| (health, local));
         }
     }
@@ -240,7 +240,11 @@ impl Port<'_> {
         chain.extend(local.chain.map(|near| format!("goto {near}")));
         let name = name("from-outside", &self.id);
         rules.chains.insert(name.clone(), chain);
-        Way { chain: Some(name), otherwise: local.otherwise, endpoints: all.endpoints }
+        Way {
+            chain: Some(name),
+            otherwise: local.otherwise,
+            endpoints: &all.endpoints | &local.endpoints,
+        }
     }
 
     fn all(&self, rules: &mut Rules) -> Way {
