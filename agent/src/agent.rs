@@ -82,37 +82,15 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     keep_room(&shared, &paths, &shutdown);
     manage_host(&config, &shared, &shutdown);
     follow_volumes(&config, &shared, &paths, &shutdown);
-    let own_runtime = config.runtime_endpoint.is_none();
-    if own_runtime {
+    if config.runtime_endpoint.is_none() {
         tasks::spawn("containerd-watch", watch_runtime(paths.clone(), shutdown.clone()));
     }
     // The node's heartbeat does not wait for the network: it says what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
-    let mut own_pods = None;
-    if own_runtime {
-        let pods = network(&config, &paths, node, &shutdown).await?;
-        own_pods = pods;
-        if let (Some(pods), IpAddr::V4(address)) = (pods, address)
-            && !address.is_loopback()
-        {
-            let (node, device) = (config.node_name.clone(), paths.tunnel());
-            let routes = Routes { node, address, pods, device };
-            tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
-        }
-    }
+    let own_pods = pod_network(&config, &paths, node, address, &shutdown).await?;
     guard_network(&config, &paths, &shared, &directory, &shutdown);
-    let names = names(&config, &paths, &directory, &shutdown);
-    let proxy = Proxy {
-        node: config.node_name.clone(),
-        paths,
-        client: config.client.clone(),
-        directory: directory.clone(),
-        cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
-        own: own_pods,
-        names,
-        health_port: config.proxy_health_port,
-    };
+    let proxy = proxy(&config, paths, &directory, address, own_pods, &shutdown)?;
     directory.follow(&config.client, &shutdown);
     let (ready, services_are_there) = oneshot::channel();
     tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
@@ -193,7 +171,55 @@ fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("eviction", evicting);
 }
 
-/// Starts what keeps connections from pods, and what lets them in from outside, where the network is ours.
+/// Sets up the built-in pod network and its routes, if it is used. Returns the node's pod CIDR.
+async fn pod_network(
+    config: &Config,
+    paths: &Paths,
+    node: Node,
+    address: IpAddr,
+    shutdown: &Shutdown,
+) -> Result<Option<network::Cidr>, Error> {
+    if !config.owns_network() {
+        return Ok(None);
+    }
+    let pods = network(config, paths, node, shutdown).await?;
+    if let (Some(pods), IpAddr::V4(address)) = (pods, address)
+        && !address.is_loopback()
+    {
+        let routes =
+            Routes { node: config.node_name.clone(), address, pods, device: paths.tunnel() };
+        tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
+    }
+    Ok(pods)
+}
+
+/// Starts the DNS server and returns the service proxy that leads to it.
+fn proxy(
+    config: &Config,
+    paths: Paths,
+    directory: &Directory,
+    address: IpAddr,
+    own: Option<network::Cidr>,
+    shutdown: &Shutdown,
+) -> Result<Proxy, Error> {
+    let dns_address = match address {
+        IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
+        _ => None,
+    };
+    Ok(Proxy {
+        node: config.node_name.clone(),
+        client: config.client.clone(),
+        directory: directory.clone(),
+        cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
+        names: names(config, &paths, dns_address, directory, shutdown),
+        health_port: config.proxy_health_port,
+        dns_address,
+        own,
+        paths,
+    })
+}
+
+/// Starts network policy enforcement, on the built-in network, and load balancer announcements.
 fn guard_network(
     config: &Config,
     paths: &Paths,
@@ -201,9 +227,9 @@ fn guard_network(
     directory: &Directory,
     shutdown: &Shutdown,
 ) {
-    let Some(isolation) = shared.isolation.clone() else { return };
-    let running = isolation.run(config.client.clone(), shutdown.clone());
-    tasks::spawn("network-policies", running);
+    if let Some(isolation) = shared.isolation.clone() {
+        tasks::spawn("network-policies", isolation.run(config.client.clone(), shutdown.clone()));
+    }
     let (node, device) = (config.node_name.clone(), paths.balancers());
     let balancers = Balancers { node, device, directory: directory.clone() };
     tasks::spawn("load-balancers", balancers.run(shutdown.clone()));
@@ -213,13 +239,14 @@ fn guard_network(
 fn names(
     config: &Config,
     paths: &Paths,
+    address: Option<Ipv4Addr>,
     directory: &Directory,
     shutdown: &Shutdown,
 ) -> Option<(Ipv4Addr, u16)> {
     let mut addresses = config.cluster_dns.iter();
     let service =
         addresses.find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })?;
-    match Sockets::open(&paths.id, None) {
+    match Sockets::open(&paths.id, address) {
         Ok(sockets) => {
             let port = sockets.port;
             sockets.serve(
@@ -270,7 +297,7 @@ fn shared(
         host: host.clone(),
         stats: Stats::default(),
         orders: Orders::default(),
-        isolation: config.runtime_endpoint.is_none().then(|| Isolation::new(&facts.name, paths)),
+        isolation: config.owns_network().then(|| Isolation::new(&facts.name, paths)),
     })
 }
 
@@ -321,6 +348,7 @@ async fn runtime(config: &Config, paths: &Paths) -> Result<Arc<dyn Runtime>, Err
         runtime.version().await?;
         return Ok(Arc::new(runtime));
     }
+    containerd::external_cni::select(paths, config.cni.as_ref())?;
     let start = containerd::ensure(paths).await?;
     let runtime = Cri::connect(&paths.socket);
     tracing::info!(?start, socket = %paths.socket.display(), "containerd runs");

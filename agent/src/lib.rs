@@ -43,6 +43,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::Taint;
 
 pub use agent::run;
+pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;
 
@@ -62,6 +63,8 @@ pub struct Config {
     pub kubelet_dir: PathBuf,
     /// An existing CRI socket; without it the agent runs its own containerd under `data_dir`.
     pub runtime_endpoint: Option<PathBuf>,
+    /// A CNI plugin that replaces the built-in pod network, routes and network policies.
+    pub cni: Option<ExternalCni>,
     /// This node's pod range. Without it the agent waits for `spec.podCIDR` of its Node.
     pub pod_cidr: Option<String>,
     /// All pods' range: traffic from pods to elsewhere leaves under the node's address.
@@ -101,6 +104,11 @@ pub struct ServerConfig {
 }
 
 impl Config {
+    /// Whether the agent provides the pod network. An external runtime brings its own.
+    fn owns_network(&self) -> bool {
+        self.runtime_endpoint.is_none() && self.cni.is_none()
+    }
+
     /// A configuration with Kubernetes' defaults for everything that has one.
     pub fn new(node_name: impl Into<String>, client: kube::Client, data_dir: PathBuf) -> Self {
         Self {
@@ -109,6 +117,7 @@ impl Config {
             data_dir,
             kubelet_dir: PathBuf::from("/var/lib/kubelet"),
             runtime_endpoint: None,
+            cni: None,
             pod_cidr: None,
             cluster_cidr: None,
             node_ip: None,

@@ -324,6 +324,8 @@ pub(crate) struct Agent {
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) plugins: crate::plugin_flags::PluginFlags,
     /// Certificate of the node's server; without it no logs are served.
     #[arg(long, requires_all = ["tls_private_key_file", "client_ca_file"])]
     pub(crate) tls_cert_file: Option<PathBuf>,

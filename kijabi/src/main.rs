@@ -15,6 +15,7 @@ mod logging;
 mod machine;
 mod manual;
 mod member;
+mod plugin_flags;
 mod roles;
 mod up;
 

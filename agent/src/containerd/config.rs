@@ -16,6 +16,10 @@ const CNI_FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
 pub(super) fn containerd_toml(paths: &Paths) -> Result<String, Error> {
     let quoted = |path: &Path| serde_json::Value::from(path.to_string_lossy()).to_string();
     let snapshotter = snapshotter(&paths.data);
+    let (cni_bin, cni_conf) = match super::external_cni::selected(paths) {
+        Some(cni) => (cni.bin_dir, cni.conf_dir),
+        None => (cni_folder()?, paths.cni_conf.clone()),
+    };
     Ok(format!(
         r#"# Written by kijabi at each start; changes here are lost.
 version = 2
@@ -65,8 +69,8 @@ disabled_plugins = [
         runc = quoted(&paths.containerd.join("runc")),
         pause = pause::NAME,
         restrict = !may_lower_oom_score(),
-        cni_bin = quoted(&cni_folder()?),
-        cni_conf = quoted(&paths.cni_conf),
+        cni_bin = quoted(&cni_bin),
+        cni_conf = quoted(&cni_conf),
         certs = quoted(&paths.certs),
     ))
 }

@@ -5,6 +5,7 @@
 //! containers either (each has a shim), so a restart of containerd is harmless, too.
 
 pub mod config;
+pub mod external_cni;
 pub mod network;
 pub mod teardown;
 

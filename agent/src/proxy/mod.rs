@@ -64,6 +64,8 @@ pub(crate) struct Proxy {
     pub(crate) own: Option<Cidr>,
     /// The service address of the cluster's names, and the port where this agent answers for it.
     pub(crate) names: Option<(Ipv4Addr, u16)>,
+    /// The node IP, if pods reach the DNS server there instead of at the pod bridge.
+    pub(crate) dns_address: Option<Ipv4Addr>,
     /// The port of `/healthz` and `/livez`.
     pub(crate) health_port: Option<u16>,
 }
@@ -165,6 +167,7 @@ impl Proxy {
             own: self.own,
             bridge_is_filtered: kernel::filter_bridges().await,
             names: self.names,
+            dns_address: self.dns_address,
         }
     }
 

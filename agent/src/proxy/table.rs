@@ -32,6 +32,9 @@ pub(super) struct Frame {
     pub(super) bridge_is_filtered: bool,
     /// The service address of the cluster's names, and the port where this agent answers for it.
     pub(super) names: Option<(Ipv4Addr, u16)>,
+    /// Where DNS queries are sent. `None` is the address of the interface they arrive at, which some
+    /// CNI plugins leave without one.
+    pub(super) dns_address: Option<Ipv4Addr>,
 }
 
 /// The rules of all services as the kernel should have them.
@@ -325,12 +328,6 @@ impl Frame {
     fn chains(&self, text: &mut String) {
         let Self { bridge, tunnel, .. } = self;
         let port = "meta l4proto . th dport";
-        let names = self.names.map(|(service, own)| {
-            format!(
-                "ip daddr {service} udp dport 53 redirect to :{own}\n\
-                 ip daddr {service} tcp dport 53 redirect to :{own}\n"
-            )
-        });
         let _ = write!(
             text,
             "chain forward-services {{\n\
@@ -359,7 +356,7 @@ impl Frame {
                ip daddr @announced goto refuse\n\
                fib daddr type local {port} vmap @refused-ports\n\
              }}\n",
-            names.unwrap_or_default()
+            self.dns_rule()
         );
         for hook in ["input", "forward", "output"] {
             let _ = write!(
@@ -389,6 +386,16 @@ impl Frame {
         );
     }
 
+    fn dns_rule(&self) -> String {
+        let Some((service, own)) = self.names else { return String::new() };
+        let target = self
+            .dns_address
+            .map_or_else(|| "redirect to ".to_owned(), |ip| format!("dnat to {ip}"));
+        ["udp", "tcp"]
+            .map(|protocol| format!("ip daddr {service} {protocol} dport 53 {target}:{own}\n"))
+            .concat()
+    }
+
     /// The agent's server for names answers to its service address only. While no agent runs, clients
     /// are not told so: they ask again a little later, and it is back.
     fn guard_of_names(&self, hook: &str) -> String {
@@ -414,7 +421,12 @@ impl Frame {
         let not = |what: &str, range: Option<Cidr>| {
             range.map_or_else(String::new, |range| format!("ip {what} != {range} "))
         };
-        let (from_outside, elsewhere) = (not("saddr", self.cluster), not("daddr", self.own));
+        let from_outside = not("saddr", self.cluster);
+        let elsewhere = match self.own {
+            Some(_) => not("daddr", self.own),
+            // A CNI plugin may ignore the node's pod CIDR; this set has all local endpoints.
+            None => "ip daddr . ip daddr != @hairpins ".to_owned(),
+        };
         if let Some(cluster) = self.cluster {
             let _ = writeln!(
                 rules,

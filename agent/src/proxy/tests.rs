@@ -52,6 +52,7 @@ fn frame() -> Frame {
         own: Some("172.16.0.0/24".parse().unwrap()),
         bridge_is_filtered: true,
         names: Some(([10, 96, 0, 10].into(), 5353)),
+        dns_address: None,
     }
 }
 

@@ -54,6 +54,8 @@ pub(crate) struct Machine {
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long, alias = "cri-socket")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) plugins: crate::plugin_flags::PluginFlags,
     /// Key that the control plane's certificates are uploaded or fetched with.
     #[arg(long)]
     pub(crate) certificate_key: Option<String>,

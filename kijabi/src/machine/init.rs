@@ -202,6 +202,8 @@ pub(super) fn machine_settings(
     let mut settings = Settings::new(name, address, cluster);
     settings.kubelet_port = machine.kubelet_port;
     settings.local_api_port = machine.local_api_port;
+    settings.cni = machine.plugins.cni();
+    settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);
     Ok(settings)
 }

@@ -251,6 +251,8 @@ fn start_agent(
     let folder = data.join(up::AGENT_FOLDER);
     std::fs::create_dir_all(&folder).context("cannot make the agent's folder")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
+    config.cni.clone_from(&settings.cni);
+    config.kubelet_dir = settings.root_dir.clone().unwrap_or(config.kubelet_dir);
     config.runtime_endpoint.clone_from(&settings.container_runtime_endpoint);
     config.cluster_cidr = Some(settings.cluster.pod_network_cidr.clone());
     config.cluster_domain.clone_from(&settings.cluster.service_dns_domain);

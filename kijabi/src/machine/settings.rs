@@ -36,6 +36,12 @@ pub(crate) struct Settings {
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
+    /// A CNI plugin to use instead of the built-in pod network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cni: Option<kijabi_agent::ExternalCni>,
+    /// The kubelet's root directory, if it is not the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root_dir: Option<PathBuf>,
     /// The API servers known when the machine joined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) api_servers: Vec<SocketAddr>,
@@ -125,6 +131,8 @@ impl Settings {
             kubelet_port: 10250,
             local_api_port: LOCAL_API_PORT,
             container_runtime_endpoint: None,
+            cni: None,
+            root_dir: None,
             api_servers: Vec::new(),
             restored_from: None,
             cluster,
