@@ -78,7 +78,12 @@ impl<K: Send + Sync + 'static> Shelf<K> {
             shelf.insert(key, Arc::downgrade(&watched));
             watched
         });
-        Handle { sight: watched.sight.subscribe(), _watched: watched }
+        Handle {
+            sight: watched.sight.subscribe(),
+            was_read: false,
+            is_torn: false,
+            _watched: watched,
+        }
     }
 }
 
@@ -117,15 +122,22 @@ async fn follow<K>(
 /// One pod's view of a watched object.
 struct Handle<K> {
     sight: watch::Receiver<Sight<K>>,
+    was_read: bool,
+    /// A read consumed a change, which volumes that were written before it do not have.
+    is_torn: bool,
     _watched: Arc<Watched<K>>,
 }
 
 impl<K: Send + Sync + 'static> Handle<K> {
     /// The object as it is now, or `None` if there is none.
     async fn get(&mut self, kind: &str) -> Result<Option<Arc<K>>, String> {
-        let known = self.sight.wait_for(|sight| matches!(sight, Sight::Known(_)));
-        let _ = tokio::time::timeout(OBJECT_SYNC_MAX, known).await;
-        match &*self.sight.borrow_and_update() {
+        if !self.was_read {
+            let known = self.sight.wait_for(|sight| matches!(sight, Sight::Known(_)));
+            self.was_read = tokio::time::timeout(OBJECT_SYNC_MAX, known).await.is_ok();
+        }
+        let sight = self.sight.borrow_and_update();
+        self.is_torn |= self.was_read && sight.has_changed();
+        match &*sight {
             Sight::Known(object) => Ok(object.clone()),
             Sight::Refused(why) => Err(why.clone()),
             Sight::Pending => {
@@ -135,7 +147,7 @@ impl<K: Send + Sync + 'static> Handle<K> {
     }
 
     async fn changed(&mut self) {
-        if self.sight.changed().await.is_err() {
+        if !std::mem::take(&mut self.is_torn) && self.sight.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -293,6 +305,8 @@ mod tests {
             assert_eq!(value(&mut one).await, Ok(Some(text.to_owned())));
         }
         assert_eq!(value(&mut two).await, Ok(Some("changed".to_owned())));
+        assert!(one.changed().now_or_never().is_none());
+        assert!(two.changed().now_or_never().is_none());
         // An API that does not answer takes nothing back; a deletion does.
         api.tell(Err(ApiError::Other("down".to_owned())));
         api.tell(Ok(None));
@@ -301,6 +315,18 @@ mod tests {
         drop((one, two));
         let _later = api.mount(&shelf);
         assert_eq!(api.opened(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_between_two_reads_is_still_reported() {
+        let (api, shelf) = (Api::default(), Shelf::default());
+        let (mut pod, mut other) = (api.mount(&shelf), api.mount(&shelf));
+        for text in ["old", "new"] {
+            api.tell(Ok(Some(map(text, false))));
+            other.changed().await;
+            assert_eq!(value(&mut pod).await, Ok(Some(text.to_owned())));
+        }
+        assert!(pod.changed().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
