@@ -90,6 +90,11 @@ impl Strategy for Service {
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("spec", old);
+        // Differs from Kubernetes: which stores null. Clients generated from the schema, the agent
+        // among them, could then decode no list of Services.
+        for condition in object.child("status").items_mut("conditions") {
+            condition.default_text("lastTransitionTime", "1970-01-01T00:00:00Z");
+        }
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
