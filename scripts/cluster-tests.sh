@@ -22,6 +22,7 @@ on_master() {
 }
 
 up() {
+    "$root/scripts/install.sh" network
     "$root/scripts/lab.sh" up --workers 2 | grep 'is up'
     mkdir "$folder/.registry"
     cat >"$folder/.registry/config.yml" <<TEXT

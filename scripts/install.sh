@@ -2,6 +2,8 @@
 # Installs the Debian packages that are missing: `install.sh build|run|lint|test ...`.
 set -euo pipefail
 declare -A packages=(
+    [network]="socat bind9-dnsutils redis-server"
+    [figures]="iperf3 dnsperf"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static curl"
     [lint]="python3 python3-pip"

@@ -29,11 +29,15 @@ space() { echo "$lab-$1"; }                                  # the machine's net
 data() { echo "$folder/$1/data"; }
 machines() { [ -d "$folder" ] && ls "$folder" | grep -vE '^(bin|cgroup|hosts)$' || true; }
 
-# `ip netns exec` gives a command its own /sys, in which the cgroups are missing.
+# `ip netns exec` gives a command its own /sys, in which the cgroups are missing. Each machine also gets
+# its own /var/lib/kubelet, where CSI drivers and device plugins register.
 within() {
     local machine=$1
     shift
-    ip netns exec "$(space "$machine")" sh -c 'mount --rbind "$0" /sys/fs/cgroup && exec "$@"' "$folder/cgroup" "$@"
+    mkdir -p "$folder/$machine/kubelet" /var/lib/kubelet
+    ip netns exec "$(space "$machine")" sh -c \
+        'mount --rbind "$0" /sys/fs/cgroup && mount --bind "$1" /var/lib/kubelet && shift && exec "$@"' \
+        "$folder/cgroup" "$folder/$machine/kubelet" "$@"
 }
 known() { [ -d "$folder/$1" ] || fail "there is no machine $1; there are: $(machines | tr '\n' ' ')"; }
 

@@ -21,6 +21,15 @@ def data(machine):
     return Path(os.environ["KIJABI_LAB_DATA"], os.environ["KIJABI_LAB"], machine, "data")
 
 
+def kubelet_directory(machine):
+    """What a machine sees as /var/lib/kubelet."""
+    return data(machine).parent / "kubelet"
+
+
+def agent_pid(machine):
+    return run("pgrep", "--oldest", "--full", f"kijabi .*run .*{data(machine)}").strip()
+
+
 def run(*command):
     """Runs a command that must succeed and returns its standard output."""
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT)
