@@ -1,6 +1,6 @@
 //! Whether this node takes a pod. PURE: the pod, what is used already, what there is.
 //!
-//! Owns: the reasons a pod is refused for good, and the fields this node does not implement. Must
+//! Owns: the reasons a pod is refused for good. Must
 //! not know: how a refusal is reported. A newcomer's trap: the scheduler has said yes already; this
 //! is the last look, for pods bound by hand and for what only the node can know.
 
@@ -158,21 +158,6 @@ pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<Refus
     })
 }
 
-/// A field of the pod that asks for something this node does not implement. Such a pod is not
-/// started: running it without what it asks for could be worse than not running it.
-// Differs from Kubernetes: raw block volumes are refused by this node.
-pub(super) fn unsupported(pod: &Pod) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
-    let refuse = |what: &str| Some(format!("{what} not supported by this node"));
-
-    let mut containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    if containers.any(|it| it.volume_devices.as_ref().is_some_and(|it| !it.is_empty())) {
-        return refuse("raw block volumes (volumeDevices) are");
-    }
-
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -231,20 +216,5 @@ mod tests {
         assert_eq!(reason, "SupplementalGroupsPolicyNotSupported");
         let windows = pod(json!({"containers": [], "os": {"name": "windows"}}));
         assert_eq!(unfit(&windows, &Host::default()).unwrap().0, "PodOSNotSupported");
-    }
-
-    #[test]
-    fn unimplemented_fields_are_named() {
-        let cases = [
-            (json!({"containers": []}), None),
-            (
-                json!({"containers": [{"name": "c", "volumeDevices":
-                    [{"name": "v", "devicePath": "/dev/x"}]}]}),
-                Some("raw block volumes (volumeDevices) are not supported by this node"),
-            ),
-        ];
-        for (spec, wanted) in cases {
-            assert_eq!(unsupported(&pod(spec.clone())).as_deref(), wanted, "{spec}");
-        }
     }
 }

@@ -1,5 +1,7 @@
 //! Assembles a container's specification: its environment, mounts and devices.
 
+use std::os::unix::fs::FileTypeExt as _;
+
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMount};
 
@@ -7,7 +9,7 @@ use super::env::{self, Objects};
 use super::fields::Around;
 use super::worker::Worker;
 use super::{PodError, files, resources, spec};
-use crate::runtime::{ContainerSpec, Image, Mount};
+use crate::runtime::{ContainerSpec, Device, Image, Mount};
 use crate::volume::{Places, blocking, sub_path};
 
 impl Worker {
@@ -41,9 +43,29 @@ impl Worker {
         });
         self.confine(pod, wanted, &mut spec).await.map_err(failed)?;
         if let Some(volumes) = &self.shared.volumes {
+            spec.devices = self.block_devices(pod, wanted).map_err(failed)?;
             host.devices.attach(volumes, pod, wanted, &mut spec).await.map_err(failed)?;
         }
         Ok(spec)
+    }
+
+    /// The container's raw block volumes.
+    fn block_devices(&self, pod: &Pod, wanted: &Wanted) -> Result<Vec<Device>, String> {
+        let devices = wanted.volume_devices.iter().flatten().map(|device| {
+            let name = &device.name;
+            // Given a directory, the runtime would pass on every device node in it.
+            let path = self
+                .places
+                .get(name)
+                .filter(|path| path.metadata().is_ok_and(|it| it.file_type().is_block_device()));
+            let path = path.ok_or_else(|| format!("volume {name:?} is not a block device"))?;
+            Ok(Device {
+                container: device.device_path.clone(),
+                host: path.display().to_string(),
+                permissions: if spec::is_read_only(pod, name) { "r" } else { "mrw" }.to_owned(),
+            })
+        });
+        devices.collect()
     }
 
     /// The ConfigMaps, Secrets and services a container's environment refers to.

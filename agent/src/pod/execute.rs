@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 
 use super::plan::{Step, app_containers, init_containers};
 use super::worker::Worker;
-use super::{Failure, PodError, Waiting, admit, ephemeral, files, image, spec};
+use super::{Failure, PodError, Waiting, ephemeral, files, image, spec};
 use crate::events::Kind;
 use crate::runtime::{Observed, RunState, SandboxSpec};
 
@@ -125,7 +125,6 @@ impl Worker {
                 .map_err(|error| PodError::new("CreatePodSandboxError", error.to_string()))?;
         }
         let made = async {
-            admit::unsupported(pod).map_or(Ok(()), Err)?;
             spec.handler = self.runtime_handler(pod).await?;
             spec.sharing.user_namespace = self.user_namespace(pod).await?;
             self.shared.runtime.run_sandbox(&spec).await.map_err(|it| it.to_string())
