@@ -97,7 +97,9 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     // A program that starts asks the API at once; one that has to wait for it gives up.
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
     let _ = node_ready.send(());
-    let _ = tokio::join!(pods, heart);
+    // A node whose pod dispatcher has failed must not go on reporting itself as ready.
+    pods.await.map_err(|error| Error::Config(format!("the pod dispatcher failed: {error}")))?;
+    let _ = heart.await;
     Ok(())
 }
 

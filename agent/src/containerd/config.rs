@@ -63,7 +63,7 @@ disabled_plugins = [
     config_path = {certs}
 "#,
         root = quoted(&paths.containerd.join("root")),
-        state = quoted(&paths.containerd.join("state")),
+        state = quoted(&paths.state()),
         socket = quoted(&paths.socket),
         opt = quoted(&paths.containerd.join("opt")),
         runc = quoted(&paths.containerd.join("runc")),

@@ -102,6 +102,17 @@ impl Paths {
         format!("/kijabi-{}", self.id)
     }
 
+    /// containerd's state directory if it is not in the agent's own; see `place_state`.
+    fn outside_state(&self) -> PathBuf {
+        PathBuf::from(format!("/run/kijabi-{}", self.id))
+    }
+
+    fn state(&self) -> PathBuf {
+        Some(self.outside_state())
+            .filter(|it| it.exists())
+            .unwrap_or_else(|| self.containerd.join("state"))
+    }
+
     fn config_file(&self) -> PathBuf {
         self.containerd.join("config.toml")
     }
@@ -136,6 +147,7 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     for folder in [&paths.containerd, &paths.cni_conf, &paths.certs, &paths.pods, &paths.logs] {
         std::fs::create_dir_all(folder).map_err(Error::file(folder))?;
     }
+    place_state(paths).await?;
     let wanted = config::containerd_toml(paths)?;
     let file = paths.config_file();
     let unchanged = std::fs::read_to_string(&file).is_ok_and(|old| old == wanted);
@@ -148,6 +160,24 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     std::fs::write(&file, wanted).map_err(Error::file(&file))?;
     start(paths).await?;
     Ok(Start::Started)
+}
+
+/// Gives a new containerd 2 its state directory in `/run`. It can run pods in user namespaces, and
+/// their root user could not reach its root file system through the private data directory.
+async fn place_state(paths: &Paths) -> Result<(), Error> {
+    use std::os::unix::fs::PermissionsExt as _;
+    if paths.state().exists() {
+        return Ok(());
+    }
+    let output = crate::command::command("containerd").arg("--version").output().await;
+    let version = output.map_err(Error::file("containerd"))?.stdout;
+    if String::from_utf8_lossy(&version).contains("containerd/v2") {
+        let state = paths.outside_state();
+        std::fs::create_dir(&state)
+            .and_then(|()| std::fs::set_permissions(&state, std::fs::Permissions::from_mode(0o711)))
+            .map_err(Error::file(&state))?;
+    }
+    Ok(())
 }
 
 async fn start(paths: &Paths) -> Result<(), Error> {

@@ -32,6 +32,8 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     }
     kill_leftovers(&paths);
     unmount_below(&paths.data)?;
+    unmount_below(&paths.outside_state())?;
+    let _ = std::fs::remove_dir_all(paths.outside_state());
     for device in [paths.bridge(), paths.tunnel(), paths.balancers()] {
         remove_device(&device).await;
     }

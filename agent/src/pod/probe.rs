@@ -141,7 +141,6 @@ impl Probes {
                 let prober = Prober {
                     shared: shared.clone(),
                     pod: pod.clone(),
-
                     sender: self.sender.clone(),
                     container: run.id.clone(),
                     wanted: wanted.clone(),
@@ -194,7 +193,6 @@ impl Worker {
 struct Prober {
     shared: Arc<Shared>,
     pod: Pod,
-
     sender: mpsc::Sender<Finding>,
     container: String,
     wanted: Wanted,

@@ -175,7 +175,6 @@ pub(super) fn container(
         resources: resources::limits(pod, wanted, prepared.memory_total),
         security: security(pod, wanted, prepared.image)?,
         sharing: sharing(pod),
-
         env: prepared.env,
         mounts: prepared.mounts,
         labels: all_labels,
