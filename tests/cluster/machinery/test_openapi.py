@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from harness import Resource, conformance, crds, eventually
+from harness import Kubectl, Resource, conformance, crds, eventually
 from harness.crds import ANYTHING, STRING, fields
 from harness.objects import named
 
@@ -137,3 +137,12 @@ def test_versions_come_and_go(api):
     assert api.request("GET", "/openapi/v2", headers=cached).status_code == 200
     definitions.update(name, lambda crd: crd["spec"]["versions"][1].update(served=False))
     assert_published((v1, BOAT), (v3, None))
+
+
+def test_client_side_validation_accepts_embedded_resources_and_nulls(api):
+    tender = fields(spec=STRING) | {"x-kubernetes-embedded-resource": True}
+    schema = fields(tender=tender, flag=STRING | {"nullable": True}) | {"required": ["flag"]}
+    [boats] = crds.install(api, crds.definition(api, v1=schema))
+    kubectl, embedded = Kubectl(api, "1.20"), named("t", apiVersion="a/v1", kind="T")
+    assert "ValidationError" in kubectl.run("create -f -", manifest(boats, odd=1)).stderr
+    kubectl("create -f -", manifest(boats, tender=embedded, flag=None))

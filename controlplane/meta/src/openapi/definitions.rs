@@ -129,7 +129,7 @@ impl Definitions {
         for (name, inner) in schema.as_object_mut().into_iter().flatten() {
             match (name.as_str(), inner) {
                 ("properties", Value::Object(all)) => {
-                    all.values_mut().for_each(|it| self.unfold(it))
+                    all.values_mut().for_each(|it| self.unfold(it));
                 }
                 ("items" | "additionalProperties", inner) => self.unfold(inner),
                 _ => {}
