@@ -124,8 +124,12 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
 fn secrets_are_encrypted_with_one_key(lab: &Lab) {
     lab.kubectl("m-k8s", "create secret generic kept --from-literal=word=sesame").unwrap();
     assert_eq!(lab.kubectl("m2-k8s", READ_SECRET).unwrap(), "c2VzYW1l");
-    let store = format!("--endpoints=unix://{}/store.sock", lab.data("m-k8s"));
-    let stored = lab.run("m-k8s", &["etcdctl", &store, "get", "/registry/secrets/default/kept"]);
+    let get = format!(
+        "cd {}/pki/etcd && etcdctl --endpoints=https://192.168.1.10:2379 --cacert=ca.crt \
+         --cert=healthcheck-client.crt --key=healthcheck-client.key get /registry/secrets/default/kept",
+        lab.data("m-k8s")
+    );
+    let stored = lab.run("m-k8s", &["sh", "-c", &get]);
     assert!(said(&stored).unwrap().contains("k8s:enc:secretbox:v1:key1:"), "{stored:?}");
 }
 
