@@ -32,8 +32,14 @@ machines() { [ -d "$folder" ] && ls "$folder" | grep -vE '^(bin|cgroup|hosts)$' 
 # `ip netns exec` gives a command its own /sys, in which the cgroups are missing. Each machine also gets
 # its own /var/lib/kubelet, where CSI drivers and device plugins register.
 within() {
-    local machine=$1
+    local machine=$1 pid
     shift
+    # A machine has one mount table for as long as its containers run: join that of its containerd.
+    pid=$(cat "$(data "$machine")/agent/containerd/pid" 2>/dev/null) || pid=none
+    if [ "/proc/$pid/ns/net" -ef "/run/netns/$(space "$machine")" ]; then
+        nsenter --target "$pid" --net --mount env --chdir "$PWD" "$@"
+        return
+    fi
     mkdir -p "$folder/$machine/kubelet" /var/lib/kubelet
     ip netns exec "$(space "$machine")" sh -c \
         'mount --rbind "$0" /sys/fs/cgroup && mount --bind "$1" /var/lib/kubelet && shift && exec "$@"' \

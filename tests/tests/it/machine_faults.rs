@@ -240,7 +240,7 @@ pub(crate) fn clients_go_on_while_machines_fail(lab: &Lab) {
         if fault == Fault::Cut {
             // Somebody else schedules, and the worker's agent has found another API server.
             let other = MASTERS.into_iter().find(|other| *other != machine).expect("three");
-            runs_a_new_pod(lab, other);
+            runs_a_new_pod(lab, other, "in-need");
         }
         trial.mend(fault, machine);
         let noticed = trial.noticed();
@@ -252,17 +252,18 @@ pub(crate) fn clients_go_on_while_machines_fail(lab: &Lab) {
     }
     machine_upgrade::machines_get_a_newer_version_one_by_one(&mut trial);
     trial.end();
+    machine_upgrade::a_worker_is_upgraded_under_its_pods(lab);
 }
 
-fn runs_a_new_pod(lab: &Lab, asked: &str) {
+pub(crate) fn runs_a_new_pod(lab: &Lab, asked: &str, name: &str) {
     let image = "--image=localhost/echo-hname:v1 --image-pull-policy=Never";
     let place = r#"--overrides={"spec":{"nodeSelector":{"kubernetes.io/hostname":"w1-k8s"}}}"#;
     poll::eventually("a pod can be made", LIMIT, || {
-        let made = lab.kubectl(asked, &format!("run in-need {image} {place}"));
+        let made = lab.kubectl(asked, &format!("run {name} {image} {place}"));
         made.or_else(|error| if error.contains("AlreadyExists") { Ok(error) } else { Err(error) })
     });
     poll::eventually("the pod runs", LIMIT, || {
-        let phase = lab.kubectl(asked, "get pod in-need -o jsonpath={.status.phase}")?;
+        let phase = lab.kubectl(asked, &format!("get pod {name} -o jsonpath={{.status.phase}}"))?;
         if phase == "Running" { Ok(()) } else { Err(phase) }
     });
 }

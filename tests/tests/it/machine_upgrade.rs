@@ -8,7 +8,7 @@ use kijabi_tests::lab::{Lab, MASTERS};
 use kijabi_tests::process;
 
 use super::machine_faults::{Fault, Trial};
-use super::machines::TOKEN;
+use super::machines::{TOKEN, until};
 
 /// The version of this build, and one that it is taken for. Both are as long.
 const VERSIONS: [&str; 2] = ["v1.36.2", "v1.37.0"];
@@ -39,6 +39,21 @@ pub(super) fn machines_get_a_newer_version_one_by_one(trial: &mut Trial<'_>) {
     let versions = lab.kubectl("m-k8s", versions).unwrap();
     let [old, new] = VERSIONS;
     assert_eq!(versions, format!("{new} {new} {new} {old} {old}"), "workers come last");
+}
+
+/// The newer version configures containerd differently, and so restarts it.
+pub(super) fn a_worker_is_upgraded_under_its_pods(lab: &Lab) {
+    let pod = "get pod in-need -o jsonpath={.status.podIP}/{..containerID}";
+    let before = lab.kubectl("m-k8s", pod).unwrap();
+    let own = |machine: &str| PathBuf::from(lab.data(machine)).with_file_name("kijabi");
+    fs::hard_link(own("m-k8s"), own("w1-k8s")).unwrap();
+    lab.signal("w1-k8s", "TERM");
+    until("its end", || Ok(lab.pid("w1-k8s").unwrap_or_default()), str::is_empty);
+    fs::write(format!("{}/agent/containerd/config.toml", lab.data("w1-k8s")), "").unwrap();
+    lab.ok(&["start", "w1-k8s"]);
+    // The agent has synchronised the old pods by the time that it has started a new one.
+    super::machine_faults::runs_a_new_pod(lab, "m-k8s", "after-upgrade");
+    assert_eq!(lab.kubectl("m-k8s", pod).unwrap(), before);
 }
 
 fn a_node_is_not_newer_than_the_servers(lab: &Lab, newer: &Path) {
