@@ -110,13 +110,13 @@ async fn endpoints(
     let at = |plural| ObjectAt { group: "", plural, namespace, name };
     let service = objects.get(at("services")).await.map_err(|error| error.to_string())?;
     let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
+    if service["spec"]["type"] == "ExternalName" {
+        return look_up(service["spec"]["externalName"].as_str().unwrap_or_default(), port).await;
+    }
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let found = ports.find(|one| one["port"] == port);
     let found =
         found.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
-    if service["spec"]["type"] == "ExternalName" {
-        return look_up(service["spec"]["externalName"].as_str().unwrap_or_default(), port).await;
-    }
     let mut all = ready(objects, namespace, name, &found["name"]).await.unwrap_or_default();
     if all.is_empty() {
         return Err(format!("no endpoints available for service {name:?}"));
