@@ -23,8 +23,13 @@ fn shorten(lab: &Lab, machine: &str, file: &str, authority: &str, days: i32) {
     let (path, ca) = (format!("{data}/{file}"), format!("{}/{authority}", lab.data("m-k8s")));
     let before = fs::read_to_string(&path).unwrap();
     let (_, key) = before.split_once("-----END CERTIFICATE-----").unwrap();
-    let sign = format!("x509 -in {file} -CA {ca}.crt -CAkey {ca}.key -days {days} -out short");
-    openssl(Path::new(&data), &[&sign]);
+    let key_file = file.replace(".crt", ".key");
+    let request =
+        format!("x509 -x509toreq -in {file} -key {key_file} -copy_extensions copy -out short.csr");
+    let sign = format!(
+        "x509 -req -in short.csr -copy_extensions copy -CA {ca}.crt -CAkey {ca}.key -days {days} -out short"
+    );
+    openssl(Path::new(&data), &[&request, &sign]);
     fs::write(path, fs::read_to_string(format!("{data}/short")).unwrap() + key).unwrap();
 }
 
