@@ -36,31 +36,27 @@ pub(crate) struct Objects {
 
 /// Starts all watches and waits until each has listed once.
 pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown) -> Objects {
-    let nodes = Cache::<Node>::new(&[]);
-    let pods = Cache::<Pod>::new(&[]);
-    let services = Cache::<Service>::new(&[]);
-    let replica_sets = Cache::<ReplicaSet>::new(&[]);
-    let stateful_sets = Cache::<StatefulSet>::new(&[]);
-    let controllers = Cache::<ReplicationController>::new(&[]);
-    let namespaces = Cache::<Namespace>::new(&[]);
-    let to = shared.clone();
-    nodes.subscribe(move |change| on_node(&to, change));
-    let to = shared.clone();
-    pods.subscribe(move |change| on_pod(&to, change));
-    let to = shared.clone();
-    services.subscribe(move |change| on_service(&to, change));
-    let to = shared.clone();
-    replica_sets.subscribe(move |change| on_owner(&to, change, of_replica_set));
-    let to = shared.clone();
-    stateful_sets.subscribe(move |change| on_owner(&to, change, of_stateful_set));
-    let to = shared.clone();
-    controllers.subscribe(move |change| on_owner(&to, change, of_controller));
-    let to = shared.clone();
-    namespaces.subscribe(move |change| on_namespace(&to, change));
-    let budgets = Cache::<PodDisruptionBudget>::new(&[]);
-    let to = shared.clone();
-    budgets.subscribe(move |change| on_budget(&to, change));
-    let storage = [
+    macro_rules! follow {
+        ($name:literal, $fields:expr, $handler:ident $(, $argument:ident)?) => {{
+            let (cache, to) = (Cache::new(&[]), shared.clone());
+            cache.subscribe(move |change| $handler(&to, change $(, $argument)?));
+            let config = watcher::Config { field_selector: $fields, ..Default::default() };
+            spawn_watch($name, Api::all(client.clone()), config, cache.clone(), term.clone());
+            cache
+        }};
+    }
+    let nodes = follow!("scheduler-nodes", None, on_node);
+    let unfinished = "status.phase!=Succeeded,status.phase!=Failed".to_owned();
+    let pods = follow!("scheduler-pods", Some(unfinished), on_pod);
+    let all = [
+        nodes.synced(),
+        pods.synced(),
+        follow!("scheduler-services", None, on_service).synced(),
+        follow!("scheduler-replicasets", None, on_owner, of_replica_set).synced(),
+        follow!("scheduler-statefulsets", None, on_owner, of_stateful_set).synced(),
+        follow!("scheduler-replicationcontrollers", None, on_owner, of_controller).synced(),
+        follow!("scheduler-namespaces", None, on_namespace).synced(),
+        follow!("scheduler-budgets", None, on_budget).synced(),
         watch_storage("scheduler-claims", client, shared, term, |it| &mut it.claims),
         watch_storage("scheduler-volumes", client, shared, term, |it| &mut it.volumes),
         watch_storage("scheduler-storageclasses", client, shared, term, |it| &mut it.classes),
@@ -68,48 +64,15 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
         watch_storage("scheduler-csidrivers", client, shared, term, |it| &mut it.csi_drivers),
         watch_storage("scheduler-capacities", client, shared, term, |it| &mut it.capacities),
     ];
-
-    macro_rules! follow {
-        ($name:literal, $cache:ident) => {
-            spawn_watch(
-                $name,
-                Api::all(client.clone()),
-                watcher::Config::default(),
-                $cache.clone(),
-                term.clone(),
-            )
-        };
-    }
-    follow!("scheduler-nodes", nodes);
-    follow!("scheduler-services", services);
-    follow!("scheduler-replicasets", replica_sets);
-    follow!("scheduler-statefulsets", stateful_sets);
-    follow!("scheduler-replicationcontrollers", controllers);
-    follow!("scheduler-namespaces", namespaces);
-    follow!("scheduler-budgets", budgets);
-    let unfinished =
-        watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
-    spawn_watch("scheduler-pods", Api::all(client.clone()), unfinished, pods.clone(), term.clone());
+    let listed = async {
+        dynamic_resources::bind::watch(client, shared, term).await;
+        for mut synced in all {
+            let _ = synced.wait_for(|is_synced| *is_synced).await;
+        }
+    };
     tokio::select! {
         () = term.wait() => {}
-        _ = async {
-            tokio::join!(
-                nodes.wait_synced(),
-                services.wait_synced(),
-                replica_sets.wait_synced(),
-                stateful_sets.wait_synced(),
-                controllers.wait_synced(),
-                namespaces.wait_synced(),
-                budgets.wait_synced(),
-                dynamic_resources::bind::watch(client, shared, term),
-                async {
-                    for mut synced in storage {
-                        let _ = synced.wait_for(|is_synced| *is_synced).await;
-                    }
-                },
-                pods.wait_synced(),
-            )
-        } => {}
+        () = listed => {}
     }
     Objects { pods, nodes }
 }
