@@ -129,13 +129,19 @@ async fn longest_poll<T>(future: impl Future<Output = T>) -> (T, Duration) {
     let mut future = std::pin::pin!(future);
     let mut longest = Duration::ZERO;
     let output = std::future::poll_fn(|context| {
-        let start = clock::now();
+        let start = thread_time();
         let polled = future.as_mut().poll(context);
-        longest = longest.max(start.elapsed());
+        longest = longest.max(thread_time().saturating_sub(start));
         polled
     })
     .await;
     (output, longest)
+}
+
+/// CPU time of this thread. By the wall clock, every pass is expensive on a busy machine.
+fn thread_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Ends a pass; an expensive key rests before its next one. A pass reads all pods of an owner and
