@@ -38,6 +38,7 @@ use tokio::time::timeout;
 
 use self::quota::Quota;
 use self::upstream::Upstream;
+pub(crate) use self::upstream::resolv_conf_for_pods;
 use self::wire::{Answer, Code, Data, Request};
 use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};

@@ -105,7 +105,7 @@ impl Worker {
             Some(volumes) => {
                 let folder =
                     volumes.log_folder(&text(&meta.namespace), &text(&meta.name), &self.uid);
-                let node = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+                let node = crate::dns::resolv_conf_for_pods();
                 let dns = files::dns(pod, &self.shared.node, &node);
                 (folder.display().to_string(), Some(dns))
             }
