@@ -266,7 +266,7 @@ where
     Ok(())
 }
 
-fn is_namespace_going(error: &kube::Error) -> bool {
+pub(crate) fn is_namespace_going(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     let causes = status.details.iter().flat_map(|details| &details.causes);
     causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")

@@ -110,6 +110,10 @@ async fn work<R: Reconcile>(
                     queue.add_after(key, wait);
                 }
             }
+            // Nothing can be created there any more, and the object itself is about to go.
+            Err(Error::Api(error)) if crate::pod_control::is_namespace_going(&error) => {
+                queue.forget(&key);
+            }
             Err(error) => {
                 metrics::retried(R::NAME);
                 let failures = queue.retry(key.clone());

@@ -23,7 +23,6 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
-pub(crate) use self::plan::is_ready;
 use self::plan::{Heard, Step};
 use self::zones::Zones;
 use crate::worker::{Error, Reconcile, ignore_not_found};

@@ -13,6 +13,8 @@ use k8s_openapi::jiff::Timestamp;
 use kijabi_base::clock::Instant;
 use kijabi_client::time::{millis_between, whole_seconds};
 
+use crate::nodes::is_ready;
+
 /// A node that never reported may take so long (`--node-startup-grace-period`).
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
@@ -52,11 +54,6 @@ pub(crate) enum Step {
 fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == type_)
-}
-
-/// Whether the node says it is ready.
-pub(crate) fn is_ready(node: &Node) -> bool {
-    condition(node, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
 /// Whether the node has reported, and is not ready.

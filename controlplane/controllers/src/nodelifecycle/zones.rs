@@ -9,7 +9,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_base::clock::Instant;
 
-use super::plan::{eviction_taint, is_ready};
+use super::plan::eviction_taint;
+use crate::nodes::is_ready;
 
 /// Time between two nodes of a zone (`--node-eviction-rate`).
 const INTERVAL: Duration = Duration::from_secs(10);

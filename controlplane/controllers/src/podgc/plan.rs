@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
 
+use crate::nodes;
 use crate::pods::{is_over, node_of};
 
 /// A node must be missing for so long before its pods are removed.
@@ -56,11 +57,8 @@ pub(crate) fn note_missing(
 
 /// The names of the nodes that are not ready and have the out-of-service taint.
 pub(crate) fn out_of_service(nodes: &[Arc<Node>]) -> BTreeSet<String> {
-    let found = nodes.iter().filter(|node| {
-        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-        taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
-            && !crate::nodelifecycle::is_ready(node)
-    });
+    let found =
+        nodes.iter().filter(|node| nodes::is_out_of_service(node) && !nodes::is_ready(node));
     found.filter_map(|node| node.metadata.name.clone()).collect()
 }
 
