@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context) {
     let to = queue.clone();
     claims.subscribe(move |change| {
         let claim = change.latest();
-        if volume_of(claim).is_none() && is_asked(claim) {
+        if is_asked(claim) {
             to.add(Key::of(&**claim));
         }
     });
