@@ -285,7 +285,9 @@ async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result
 }
 
 /// Asks the store again: another machine may be joining, or a leader being elected.
-async fn until_done<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(super) async fn until_done<T>(
+    attempt: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let deadline = clock::now() + CLUSTER_MAX;
     loop {
         match attempt().await {

@@ -1,7 +1,7 @@
 //! `kijabi reset`: takes this machine out of its cluster and removes what it left.
 //!
 //! The store member leaves while it can still vote, then the roles stop, the Node is deleted and the
-//! files go. What the cluster cannot be told any more is reported, not waited for.
+//! files go. What the cluster cannot be told any more is reported.
 
 use std::io::BufRead as _;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use kube::api::DeleteParams;
 
 use super::servers::Servers;
 use super::settings::Settings;
-use super::{flags, say, service};
+use super::{flags, join, say, service};
 use crate::member::{Access, client::Client as StoreClient};
 use crate::{cli, component, down, up};
 
@@ -87,9 +87,15 @@ async fn leave_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if access.endpoints.is_empty() {
         return Ok(());
     }
-    // The others go on, so one of them is asked.
-    StoreClient::connect(&access).await?.remove(id).await.context("the store keeps its member")?;
-    Ok(())
+    // The others go on, so one of them is asked. They refuse for some seconds after one has restarted.
+    let remove = async || {
+        let store = StoreClient::connect(&access).await?;
+        if store.list().await?.iter().any(|member| member.id == id) {
+            store.remove(id).await?;
+        }
+        Ok(())
+    };
+    join::until_done(remove).await.context("the store keeps its member")
 }
 
 /// Deletes the Node through the API server of another machine, if there is one.
