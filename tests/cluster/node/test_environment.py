@@ -6,6 +6,7 @@ import pytest
 from kubernetes.utils import parse_quantity
 
 from harness import conformance, container, images, lab, pod
+from harness.pods import container_status
 
 PREFIXES = ["", "p_", "1-", "$_", "-.~ ", "ABC_"]
 FIELDS = [
@@ -280,4 +281,6 @@ def test_variables_from_a_file(api, path):
         assert api.run(manifest) == "x\ny unset\n"
     else:
         api.pods.create(manifest)
-        api.pods.wait("p", lambda p: "couldn't read env file" in str(p["status"]))
+        api.pods.wait(
+            "p", lambda p: "couldn't read env file" in container_status(p)["state"]["waiting"]["message"]
+        )
