@@ -1,0 +1,56 @@
+"""Builders of claims, volumes and the pods that use them."""
+
+import contextlib
+
+from . import lab
+from .pods import IDLE, container, pod
+from .wait import eventually
+
+
+def mounting(name, volumes, script=IDLE, **spec):
+    """A pod that has each volume at /NAME. A volume given as a string is the claim of that name."""
+    sources = [
+        {"name": key, **({"persistentVolumeClaim": {"claimName": it}} if isinstance(it, str) else it)}
+        for key, it in volumes.items()
+    ]
+    mounts = [{"name": key, "mountPath": f"/{key}"} for key in volumes]
+    return pod(name, container(script, volumeMounts=mounts), volumes=sources, **spec)
+
+
+def with_device(name, claim_name, script, **spec):
+    """A pod that has a raw block claim at /dev/disk."""
+    main = container(script, volumeDevices=[{"name": "disk", "devicePath": "/dev/disk"}])
+    return pod(
+        name, main, volumes=[{"name": "disk", "persistentVolumeClaim": {"claimName": claim_name}}], **spec
+    )
+
+
+def claim(name, size="8Mi", **spec):
+    return {
+        "metadata": {"name": name},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}, **spec},
+    }
+
+
+def persistent_volume(name, size="8Mi", **spec):
+    return {
+        "metadata": {"name": name},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}, **spec},
+    }
+
+
+def wait_event(api, text):
+    eventually(
+        lambda: any(text in event.get("message", "") for event in api.events.list()), f"the event {text!r}"
+    )
+
+
+@contextlib.contextmanager
+def loop_device(file):
+    """A block device of 8 MiB that is backed by a new file."""
+    file.write_bytes(bytes(8 << 20))
+    device = lab.run("losetup", "--find", "--show", file).strip()
+    try:
+        yield device
+    finally:
+        lab.run("losetup", "--detach", device)

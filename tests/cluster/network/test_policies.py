@@ -1,0 +1,74 @@
+"""NetworkPolicies, on one node and across nodes."""
+
+import pytest
+
+from harness import eventually, lab
+from harness.network import HTTP, UDP, expect, expose, server, start, udp_reply
+
+W1, W2 = lab.WORKERS
+
+
+@pytest.fixture(scope="module")
+def world(module_api):
+    other = module_api.new_namespace(labels={"team": module_api.namespace})
+    ips = start(
+        module_api,
+        server("web", W1, ports=[{"name": "http", "containerPort": HTTP}]),
+        server("near", W1, "client"),
+    )
+    return other, ips | start(other, server("far", W2, "client")) | {
+        "service": expose(module_api, "web")["clusterIP"]
+    }
+
+
+@pytest.fixture
+def api(module_api):
+    yield module_api
+    module_api.networkpolicies.delete_collection()
+
+
+def restrict(api, app, **rules):
+    spec = {
+        "podSelector": {"matchLabels": {"app": app}},
+        "policyTypes": [key.title() for key in rules],
+        **rules,
+    }
+    api.networkpolicies.create({"metadata": {"generateName": "policy-"}, "spec": spec})
+
+
+@pytest.mark.parametrize("peer", ["podSelector", "namespaceSelector", "ipBlock"])
+def test_ingress_peers(api, world, peer):
+    other, ips = world
+    selector, (allowed, denied) = {
+        "podSelector": ({"matchLabels": {"app": "client"}}, ["near", "far"]),
+        "namespaceSelector": ({"matchLabels": {"team": api.namespace}}, ["far", "near"]),
+        "ipBlock": ({"cidr": "172.16.0.0/16", "except": [f"{ips['near']}/32"]}, ["far", "near"]),
+    }[peer]
+    clients = {"near": api, "far": other}
+    expect(clients[denied], denied, ips["service"], "web")
+    restrict(api, "web", ingress=[{"from": [{peer: selector}]}])
+    expect(clients[denied], denied, ips["service"], "failed")
+    expect(clients[allowed], allowed, ips["service"], "web")
+
+
+def test_named_ports_and_ranges(api, world):
+    web = world[1]["web"]
+    restrict(api, "web", ingress=[{"ports": [{"port": "http"}]}])
+    eventually(lambda: udp_reply(api, "near", f"{web}:{UDP}") == "")
+    expect(api, "near", f"{web}:{HTTP}", "web")
+    restrict(api, "web", ingress=[{"ports": [{"protocol": "UDP", "port": 8000, "endPort": 9000}]}])
+    eventually(lambda: udp_reply(api, "near", f"{web}:{UDP}") == "web")
+
+
+def test_egress_with_the_usual_rule_for_dns(api, world):
+    dns = {
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
+        "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}},
+    }
+    restrict(
+        api,
+        "client",
+        egress=[{"to": [dns], "ports": [{"protocol": "UDP", "port": 53}]}, {"to": [{"podSelector": {}}]}],
+    )
+    expect(api, "near", f"{world[1]['far']}:{HTTP}", "failed")
+    expect(api, "near", "web", "web")

@@ -1,0 +1,90 @@
+"""A first tour with kubectl and curl: workloads, every type of Service, Ingress, tenancy."""
+
+import re
+
+import pytest
+
+from harness import Kubectl, container, eventually, lab, pod
+
+
+@pytest.fixture(scope="module")
+def kubectl(module_api):
+    kubectl = Kubectl(module_api)
+    for version in "12":
+        kubectl(f"create deployment v{version} --image=web:{version}")
+        kubectl(f"expose deployment v{version} --port=80 --type=NodePort")
+    kubectl("wait deployment --all --for=condition=Available --timeout=120s")
+    return kubectl
+
+
+def outside(arguments):
+    return lab.on("lan", f"curl -sSm3 {arguments}")
+
+
+def test_nodes_name_their_runtime(kubectl):
+    assert len(re.findall(r" Ready .* containerd://", kubectl("get nodes -o wide"))) == len(lab.ADDRESSES)
+
+
+def test_a_node_port_follows_rollout_rollback_and_replacement(kubectl):
+    port = kubectl("get service v1 -o jsonpath={.spec.ports[0].nodePort}")
+    for change, version in [
+        ("set image deployment/v1 web=web:2", "2"),
+        ("rollout undo deployment/v1", "1"),
+        ("delete pod -l app=v1", "1"),
+    ]:
+        kubectl(change)
+        kubectl("rollout status deployment/v1")
+        eventually(lambda: {outside(f"{ip}:{port}/version") for ip in lab.ADDRESSES.values()} == {version})
+
+
+def test_load_balancer(kubectl):
+    pools = lab.ROOT / "examples/load-balancer.yaml"
+    try:
+        # The pool can be created only once its definition is established.
+        eventually(lambda: kubectl(f"apply -n kube-system -f {pools}"))
+        kubectl("expose deployment v2 --name=public --port=80 --type=LoadBalancer")
+        address = eventually(
+            lambda: kubectl("get service public -o jsonpath={.status.loadBalancer.ingress[*].ip}")
+        )
+        assert address.startswith("192.168.1.24")
+        eventually(lambda: outside(f"{address}/version") == "2")
+    finally:
+        kubectl(f"delete -n kube-system --ignore-not-found --wait=false -f {pools}")
+
+
+def test_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
+    host, cert, key = f"{module_api.namespace}.example", tmp_path / "cert", tmp_path / "key"
+    lab.run(*f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={host} -out {cert} -keyout {key}".split())
+    kubectl(f"create secret tls site --cert={cert} --key={key}")
+    kubectl(
+        f"create ingress site --class=kijabi --rule={host}/*=v1:80,tls=site --rule={host}/version=v2:80 --rule=b.{host}/*=v2:80"
+    )
+    options = f"--cacert {cert} --connect-to ::{lab.ADDRESSES[lab.MASTER]}:"
+    eventually(lambda: outside(f"{options} https://{host}/").startswith("v1-"))
+    eventually(lambda: outside(f"{options} https://{host}/version") == "2")
+    assert outside(f"{options} http://b.{host}/").startswith("v2-")
+    assert " 404 " in outside(f"{options} -I http://c.{host}/")
+
+
+def test_a_tenant_has_its_own_quota_permissions_and_settings(api, module_api, kubectl):
+    tenant = Kubectl(api)
+    tenant("create quota small --hard=pods=1")
+    tenant("create role reader --verb=list --resource=pods")
+    tenant(f"create rolebinding reader --role=reader --serviceaccount={api.namespace}:default")
+    tenant("create configmap settings --from-literal=COLOR=red")
+    tenant(f"create service externalname shop --external-name=v2.{module_api.namespace}.svc.cluster.local")
+    api.resourcequotas.wait("small", lambda quota: quota["status"]["used"])
+    api.start(
+        pod(
+            "app",
+            container(envFrom=[{"configMapRef": {"name": "settings"}}]),
+            {"name": "web", "image": "web:1"},
+        )
+    )
+
+    assert "exceeded quota" in tenant.run("run second --image=web:1").stderr
+    assert tenant("exec app -c main -- sh -c 'echo $COLOR'") == "red\n"
+    eventually(lambda: tenant("exec app -c main -- wget -qO- 127.0.0.1/version shop/version") == "12")
+    account = f"--as=system:serviceaccount:{api.namespace}:default"
+    assert tenant(f"get pods -o name {account}") == "pod/app\n"
+    assert "Forbidden" in kubectl.run(f"get pods {account}").stderr

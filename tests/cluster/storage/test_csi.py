@@ -1,0 +1,156 @@
+"""CSI from registration to detach. The tests play the external provisioner and resizer."""
+
+import contextlib
+import json
+
+import pytest
+
+from harness import condition, eventually, lab, serial
+from harness.csi import Driver, Message
+from harness.storage import claim, loop_device, mounting, persistent_volume, wait_event, with_device
+
+W1, W2 = lab.WORKERS
+
+
+@pytest.fixture
+def driver(api, tmp_path):
+    with contextlib.closing(Driver(api, tmp_path)) as driver:
+        for node in lab.WORKERS:
+            entry = {"name": driver.name, "nodeID": f"id-{node}", "allocatable": {"count": 16}}
+            api.csinodes.wait(
+                node, lambda it: any(entry.items() <= one.items() for one in it["spec"]["drivers"] or [])
+            )
+        yield driver
+        for plugin in driver.nodes.values():
+            plugin.failing.clear()
+        api.pods.delete_collection()
+        eventually(lambda: not api.pods.list() and not driver.attachments())
+        eventually(lambda: not any(plugin.staged or plugin.published for plugin in driver.nodes.values()))
+        assert not driver.violations
+
+
+def provision(api, mode="Filesystem", **csi):
+    """Binds the claim `data` to a new volume. Driver, class and volume are named like the namespace."""
+    name, claims = api.namespace, api.persistentvolumeclaims
+    api.storageclasses.create({"metadata": {"name": name}, "provisioner": name, "allowVolumeExpansion": True})
+    claims.create(claim("data", storageClassName=name, volumeMode=mode))
+    asked = claims.wait(
+        "data", lambda it: it["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] == name
+    )
+    reference = {key: asked["metadata"][key] for key in ("namespace", "name", "uid")}
+    api.persistentvolumes.create(
+        persistent_volume(
+            name,
+            storageClassName=name,
+            volumeMode=mode,
+            claimRef=reference,
+            csi={"driver": name, "volumeHandle": name, **csi},
+        )
+    )
+    claims.wait("data", lambda it: it["status"]["phase"] == "Bound")
+
+
+def resync(api, pod):
+    """Any change of a pod makes its node look at its volumes before the minute is over."""
+    api.pods.update(
+        pod, lambda it: it["metadata"].update(annotations={"seen": it["metadata"]["resourceVersion"]})
+    )
+
+
+def test_a_volume_moves_only_after_it_is_unmounted(api, driver):
+    api.secrets.create({"metadata": {"name": "key"}, "stringData": {"password": "x"}})
+    provision(api, nodeStageSecretRef={"namespace": api.namespace, "name": "key"})
+    api.start(
+        mounting("first", {"data": "data"}, nodeName=W1, securityContext={"runAsUser": 1000, "fsGroup": 2000})
+    )
+    api.exec("first", "echo kept >data/file")
+    plugin, unique = driver.nodes[W1], f"kubernetes.io/csi/{driver.name}^{driver.name}"
+    assert plugin.calls["NodeStageVolume"].map(5) == {"password": "x"}
+    assert unique in api.nodes.get(W1)["status"]["volumesInUse"]
+    api.nodes.wait(W1, lambda it: {"name": unique, "devicePath": ""} in it["status"]["volumesAttached"])
+
+    plugin.failing.add("NodeUnstageVolume")
+    api.pods.delete("first", gracePeriodSeconds=0)
+    api.pods.create(mounting("second", {"data": "data"}, nodeName=W2))
+    wait_event(api, "Multi-Attach error")
+    eventually(lambda: "NodeUnstageVolume" in plugin.calls)
+    assert [it["spec"]["nodeName"] for it in driver.attachments()] == [W1]
+
+    plugin.failing.clear()
+    api.pods.wait_condition("second", "Ready")
+    assert api.exec("second", "cat data/file") == "kept\n"
+    assert unique not in json.dumps(api.nodes.get(W1)["status"])
+
+
+def test_online_expansion(api, driver, kubectl):
+    claims, plugin = api.persistentvolumeclaims, driver.nodes[W1]
+    provision(api)
+    api.start(mounting("user", {"data": "data"}, nodeName=W1))
+    plugin.failing.add("NodeExpandVolume")
+    claims.patch("data", claim("data", "16Mi"))
+    api.persistentvolumes.patch(driver.name, {"spec": {"capacity": {"storage": "16Mi"}}})
+    pending = {
+        "allocatedResourceStatuses": {"storage": "NodeResizePending"},
+        "conditions": [{"type": "FileSystemResizePending", "status": "True"}],
+    }
+    claims.patch("data/status", {"status": pending})
+    resync(api, "user")
+    failed = claims.wait("data", lambda it: "injected" in condition(it, "NodeResizeError")["message"])
+    assert failed["status"]["capacity"] == {"storage": "8Mi"}
+
+    plugin.failing.clear()
+    resync(api, "user")
+    done = claims.wait("data", lambda it: it["status"]["capacity"] == {"storage": "16Mi"})
+    assert not pending.keys() & done["status"].keys()
+    assert Message(plugin.calls["NodeExpandVolume"][3][0])[1] == [16 << 20]
+
+    as_node = f"--as=system:node:{W1} --as-group=system:nodes"
+    refused = kubectl.run(f"patch pvc data --subresource=status {as_node} -p 'status: {{phase: Lost}}'")
+    assert "is not allowed to update fields" in refused.stderr
+
+
+def test_raw_block_volume(api, driver, tmp_path):
+    with loop_device(tmp_path / "disk") as device:
+        provision(api, "Block", volumeAttributes={"device": device})
+        api.run(with_device("writer", "data", "echo raw | dd of=/dev/disk conv=fsync", nodeName=W2))
+        assert (tmp_path / "disk").read_bytes()[:4] == b"raw\n"
+
+
+def test_an_inline_volume_is_republished_with_a_token(api, driver):
+    api.csidrivers.patch(
+        driver.name, {"spec": {"requiresRepublish": True, "tokenRequests": [{"audience": "vault"}]}}
+    )
+    api.start(mounting("user", {"data": {"csi": {"driver": driver.name}}}, nodeName=W1))
+    calls = driver.nodes[W1].calls
+    request = calls.pop("NodePublishVolume")
+    api.exec("user", "touch data/file")
+    assert (driver.directory / request.text(1) / "file").exists()
+    assert request.map(8)["csi.storage.k8s.io/pod.name"] == "user"
+    token = json.loads(request.map(8)["csi.storage.k8s.io/serviceAccount.tokens"])["vault"]["token"]
+    assert api.tokenreviews.create({"spec": {"token": token, "audiences": ["vault"]}})["status"][
+        "authenticated"
+    ]
+    resync(api, "user")
+    eventually(lambda: "NodePublishVolume" in calls)
+
+
+@serial
+def test_a_volume_leaves_a_node_that_is_out_of_service(api, driver, kubectl):
+    provision(api)
+    api.start(mounting("first", {"data": "data"}, nodeName=W1))
+    api.exec("first", "echo kept >data/file")
+    lab.control("halt", W1)
+    try:
+        driver.nodes[W1].staged.clear()
+        # Saves the wait for the node's lease to expire.
+        api.nodes.patch(
+            f"{W1}/status",
+            {"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}},
+            type="strategic",
+        )
+        kubectl(f"taint node {W1} node.kubernetes.io/out-of-service:NoExecute")
+        assert api.run(mounting("second", {"data": "data"}, "cat data/file", nodeName=W2)) == "kept\n"
+    finally:
+        lab.control("start", W1)
+        kubectl(f"taint node {W1} node.kubernetes.io/out-of-service-")
+    api.nodes.wait(W1, lambda it: not it["status"].get("volumesInUse") and not it["spec"].get("taints"))
