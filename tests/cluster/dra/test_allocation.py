@@ -1,0 +1,96 @@
+"""From a claim to a prepared device and back: controller, scheduler and node together."""
+
+import pytest
+
+from harness import condition, container, eventually, lab, pod
+from harness.dra import Plugin, claim_spec, selecting, slice_spec
+from harness.objects import named
+
+NODE = lab.WORKERS[1]
+
+
+@pytest.fixture
+def plugin(api):
+    """A driver and a class, both named after the namespace, with a small and a large device on NODE."""
+    name = api.namespace
+    plugin = Plugin(name, NODE)
+    try:
+        eventually(lambda: plugin.registered)
+        sizes = {"small": "4Gi", "large": "16Gi"}
+        devices = [{"name": key, "capacity": {"memory": {"value": size}}} for key, size in sizes.items()]
+        api.resourceslices.create(named(name, spec=slice_spec(name, NODE, *devices)))
+        api.deviceclasses.create(named(name, spec=selecting(f"device.driver == '{name}'")))
+        yield plugin
+        api.pods.delete_collection()
+        eventually(lambda: not plugin.prepared, "all claims to be unprepared")
+    finally:
+        plugin.server.stop(None).wait()
+
+
+def user(name, *script, nodeName=None, **source):
+    main = container(*script, resources={"claims": [{"name": "gpu"}]})
+    return pod(
+        name, main, resourceClaims=[{"name": "gpu", **source}], restartPolicy="Never", nodeName=nodeName
+    )
+
+
+def wait_for_event(api, text):
+    eventually(lambda: any(text in event["message"] for event in api.events.list()), text)
+
+
+def test_pods_take_turns_on_the_only_matching_device(api, plugin):
+    api.pods.create(user("first", resourceClaimTemplateName="large"))
+    wait_for_event(api, 'resource claim template "large"')
+    large = selecting(f"device.capacity['{api.namespace}'].memory.isGreaterThan(quantity('8Gi'))")
+    api.resourceclaimtemplates.create(named("large", spec={"spec": claim_spec(api.namespace, **large)}))
+    first = api.pods.wait_condition("first", "Ready")
+    name = first["status"]["resourceClaimStatuses"][0]["resourceClaimName"]
+    [result] = api.resourceclaims.get(name)["status"]["allocation"]["devices"]["results"]
+    assert (first["spec"]["nodeName"], result["device"], plugin.prepared) == (NODE, "large", {name})
+
+    api.pods.create(user("second", "true", resourceClaimTemplateName="large"))
+    api.pods.wait(
+        "second", lambda it: "cannot allocate all claims" in condition(it, "PodScheduled")["message"]
+    )
+    api.pods.delete("first", gracePeriodSeconds=0)
+    api.pods.wait("second", lambda it: it["status"]["phase"] == "Succeeded")
+    eventually(lambda: not api.resourceclaims.list() and not plugin.prepared)
+
+
+def test_a_shared_claim_is_released_by_its_last_pod(api, plugin, kubectl):
+    for name in "ab":
+        api.pods.create(user(name, resourceClaimName="shared"))
+    api.resourceclaims.create(named("shared", spec=claim_spec(api.namespace)))
+    assert {api.pods.wait_condition(name, "Ready")["spec"]["nodeName"] for name in "ab"} == {NODE}
+    assert "allocated,reserved" in kubectl("get resourceclaims")
+    api.pods.delete("a")
+    api.resourceclaims.wait("shared", lambda it: [c["name"] for c in it["status"]["reservedFor"]] == ["b"])
+    api.pods.wait_gone("a")
+    assert plugin.prepared == {"shared"}
+    api.pods.delete("b")
+    api.resourceclaims.wait("shared", lambda it: not it["status"] and "finalizers" not in it["metadata"])
+
+
+def test_no_container_starts_without_its_devices(api, plugin):
+    plugin.error = "out of order"
+    for name, node in [("broken", None), ("unallocated", NODE)]:
+        api.resourceclaims.create(named(name, spec=claim_spec(api.namespace)))
+        api.pods.create(user(name, resourceClaimName=name, nodeName=node))
+    wait_for_event(api, "NodePrepareResources failed for ResourceClaim broken: out of order")
+    wait_for_event(api, "is not allowed to use ResourceClaim unallocated")
+    assert {item["status"]["phase"] for item in api.pods.list()} == {"Pending"}
+
+
+def test_a_tainted_device_evicts_the_pod_that_does_not_tolerate_it(api, plugin):
+    for name, seconds in [("stays", None), ("goes", 1)]:
+        tolerations = [
+            {"key": "hot", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
+        ]
+        api.resourceclaims.create(named(name, spec=claim_spec(api.namespace, tolerations=tolerations)))
+        api.start(user(name, resourceClaimName=name))
+    taints = [{"key": "hot", "effect": "NoExecute"}]
+    patch = [{"op": "add", "path": f"/spec/devices/{index}/taints", "value": taints} for index in (0, 1)]
+    api.resourceslices.patch(api.namespace, patch, "json")
+    api.pods.wait_gone("goes")
+    wait_for_event(api, "Marking for deletion")
+    assert "deletionTimestamp" not in api.pods.get("stays")["metadata"]
