@@ -153,6 +153,20 @@ impl Graph {
         doubtful.map(|node| Work::Look(node.identity.uid.clone())).collect()
     }
 
+    /// A kind has listed after the start. An owner of that kind that came and went while it was not
+    /// watched left no event, so its dependents are worth a look.
+    pub(crate) fn listed(&self, kind: &str) -> Vec<Work> {
+        if !self.is_complete {
+            return Vec::new();
+        }
+        let unknown = self.dependents.keys().filter(|owner| !self.nodes.contains_key(*owner));
+        unknown
+            .flat_map(|owner| self.dependents(owner))
+            .filter(|node| node.owners.iter().any(|owner| owner.kind == kind))
+            .map(|node| Work::Look(node.identity.uid.clone()))
+            .collect()
+    }
+
     /// Whether the owner is known, under the name and in the namespace the reference means.
     fn is_where_it_says(&self, owner: &OwnerReference, dependent: &Identity) -> bool {
         self.nodes.get(&owner.uid).is_some_and(|node| {

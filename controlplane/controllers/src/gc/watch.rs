@@ -49,8 +49,8 @@ async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
     loop {
         let wait = match Kinds::discover(&shared.client).await {
             Ok(kinds) => {
-                adjust(&shared, &term, &kinds, &mut watches);
                 *shared.kinds.write() = kinds;
+                adjust(&shared, &term, &shared.kinds.read(), &mut watches);
                 complete(&shared, &mut watches).await;
                 DISCOVERY_PERIOD
             }
@@ -175,6 +175,8 @@ async fn follow(shared: Arc<Shared>, kind: Kind, listed: watch::Sender<bool>) {
                 known = std::mem::take(&mut seen);
                 failures = 0;
                 shared.census.listed(&kind);
+                let work = shared.graph.lock().listed(&kind.resource.kind);
+                shared.add(work);
                 listed.send_replace(true);
             }
             Ok(Event::Apply(object)) => known.extend(shared.upsert(&kind, &meta_of(object))),
