@@ -108,7 +108,13 @@ async fn objects_lists_and_errors(plain: &Client, typed: &Client) {
             let (code, media, bytes) = body(typed.open("GET", &target, None).await).await;
             assert_eq!((code, media.as_str()), (200, PROTOBUF), "{target}");
             assert_eq!(opened(&bytes).0, format!("{version} {kind}"));
-            assert_eq!(object(&bytes, version, kind), shown, "{target}");
+            let mut decoded = object(&bytes, version, kind);
+            if kind.ends_with("List") {
+                // A list has the store's revision, which the server's own writes advance.
+                assert!(decoded["metadata"]["resourceVersion"].is_string(), "{target}");
+                decoded["metadata"] = shown["metadata"].clone();
+            }
+            assert_eq!(decoded, shown, "{target}");
         }
     }
     let (code, media, bytes) =

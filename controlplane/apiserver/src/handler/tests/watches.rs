@@ -98,6 +98,9 @@ async fn a_version_that_is_no_longer_known_is_an_error_event() {
     let api = Api::start().await;
     let most = crate::limits::CACHE_WINDOW_EVENTS_MAX;
     let first = api.config_map("a", json!({})).await;
+    let cache = api.registry.cache(Registry::kind("", "v1", "configmaps").unwrap()).unwrap();
+    // Otherwise the creation could reach the cache later, and concern the watch that is not read.
+    cache.wait_latest().await.unwrap();
     let of_one = format!("{CONFIG_MAPS}?watch=1&fieldSelector=metadata.name%3Da");
     let mut quiet = api.watch(&format!("{of_one}&resourceVersion={first}")).await;
     // More changes than the window holds, written straight to the store.
@@ -112,7 +115,6 @@ async fn a_version_that_is_no_longer_known_is_an_error_event() {
             crate::storage::Cas::Changed(_) => panic!("nobody else writes"),
         }
     }
-    let cache = api.registry.cache(Registry::kind("", "v1", "configmaps").unwrap()).unwrap();
     cache.wait_fresh(revision).await.unwrap();
     let mut watch = api.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={first}")).await;
     let error = watch.next().await.unwrap();
