@@ -195,7 +195,7 @@ mod tests {
                 vec![
                     "spec.accessModes: Required value",
                     "spec.capacity: Required value",
-                    "spec.capacity: Unsupported value: null: supported values: \"storage\"",
+                    "spec.capacity: Unsupported value: {}: supported values: \"storage\"",
                 ],
             ),
             (
