@@ -48,6 +48,17 @@ pub(super) async fn filter_bridges() -> bool {
     is_on(FILTER_BRIDGES) || std::fs::write(FILTER_BRIDGES, "1").is_ok()
 }
 
+/// Turns IP forwarding on. The bridge plugin does so only with the node's first pod, and node ports
+/// must lead to other nodes before that.
+pub(super) fn enable_forwarding() {
+    const SETTING: &str = "/proc/sys/net/ipv4/ip_forward";
+    if !is_on(SETTING)
+        && let Err(error) = std::fs::write(SETTING, "1")
+    {
+        tracing::warn!(%error, "cannot enable IP forwarding");
+    }
+}
+
 /// Raises the size of the connection tracking table to kube-proxy's default. The kernel's own is
 /// small enough on a small machine for one busy pod to fill it, and then all new connections fail.
 pub(super) fn size_conntrack() {

@@ -130,6 +130,7 @@ impl Proxy {
                 Ok(()) => {
                     servers.health.lock().sync_succeeded();
                     if let Some(ready) = ready.take() {
+                        kernel::enable_forwarding();
                         kernel::size_conntrack();
                         kernel::route_loopback(&self.paths);
                         // Nobody may wait for it any more.

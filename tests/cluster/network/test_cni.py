@@ -19,6 +19,7 @@ def restarted_with(api, **settings):
     def restart(text):
         lab.control("halt", NODE)
         file.write_text(text)
+        lab.on(NODE, "sysctl -w net.ipv4.ip_forward=0")
         lab.control("start", NODE)
         eventually(lambda: lab.on(NODE, "curl -sSfm3 127.0.0.1:10256/livez"))
 
@@ -44,6 +45,11 @@ def test_services_and_dns_work_with_another_plugin(api, tmp_path):
     network = {"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "ptp", "ipam": ipam}]}
     with restarted_with(api, cni={"conf-dir": str(tmp_path), "bin-dir": "/usr/lib/cni"}):
         api.nodes.wait_condition(NODE, "Ready", "False")
+        # Node ports are forwarded before the node has ever had a pod.
+        start(api, server("remote", lab.WORKERS[0], "remote"))
+        port = expose(api, "remote", type="NodePort", selector={"app": "remote"})["ports"][0]["nodePort"]
+        eventually(lambda: lab.on("lan", f"curl -sSm3 {lab.ADDRESSES[NODE]}:{port}") == "remote\n")
+
         # A plugin installs itself from a host-network pod, while the node is not ready.
         installer = server(
             "installer",
