@@ -94,16 +94,7 @@ impl Proxy {
         }
         let all = || self.directory.services.all().into_iter().map(|service| Key::of(&*service));
         changes.add(all());
-        let mut state = State {
-            table: Table::default(),
-            around: Around {
-                place: Place { node: self.node.clone(), zone: None },
-                cluster: self.cluster,
-            },
-            frame: self.frame().await,
-            leftovers: Leftovers::default(),
-            is_unknown: true,
-        };
+        let mut state = self.initial_state().await;
         let mut servers = Servers::new(shutdown.clone());
         if let Some(port) = self.health_port {
             servers.serve_health(port).await;
@@ -156,6 +147,17 @@ impl Proxy {
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
             }
+        }
+    }
+
+    async fn initial_state(&self) -> State {
+        let place = Place { node: self.node.clone(), zone: None };
+        State {
+            table: Table::default(),
+            around: Around { place, cluster: self.cluster },
+            frame: self.frame().await,
+            leftovers: Leftovers::default(),
+            is_unknown: true,
         }
     }
 
