@@ -65,23 +65,6 @@ async fn a_hundred_pods_become_ready_with_addresses_of_their_own_and_go_away() {
 }
 
 #[tokio::test]
-async fn what_stood_for_an_earlier_agents_file_goes_without_being_started() {
-    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
-    let mut mirror = pod(0);
-    mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "0123"});
-    api.create(mirror);
-    let other = api.create(pod(1));
-    let running = node(&api, 110, &shutdown);
-    eventually("the other one is left and runs", || async {
-        api.pods().len() == 1 && api.pod(&other).as_ref().is_some_and(is_ready)
-    })
-    .await;
-    assert!(api.events().iter().all(|event| event.involved_object.name.as_deref() != Some("p0")));
-    shutdown.trigger();
-    running.await.unwrap();
-}
-
-#[tokio::test]
 async fn a_full_node_refuses_what_is_bound_to_it() {
     let (api, shutdown) = (FakeApi::new(), Shutdown::new());
     let running = node(&api, 2, &shutdown);

@@ -2,7 +2,7 @@
 
 import itertools
 
-from harness import condition, conformance, container, eventually, pod
+from harness import condition, conformance, container, eventually, lab, pod
 
 
 def wait_observed(api, generation):
@@ -112,3 +112,11 @@ def test_ephemeral_containers(api):
     eventually(lambda: api.logs("p", container="b").strip() == "b")
     assert len(api.pods.get("p")["spec"]["ephemeralContainers"]) == 2
     wait_observed(api, 3)
+
+
+def test_mirror_pod_without_a_manifest_is_removed_and_never_started(api):
+    watch = api.pods.watch()
+    mirror = {"annotations": {"kubernetes.io/config.mirror": "0123"}}
+    api.pods.create(pod("p", metadata=mirror, nodeName=lab.WORKERS[0]))
+    assert "containerStatuses" not in next(body for kind, body in watch if kind == "DELETED")["status"]
+    assert api.events.list() == []
