@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 /// Labels by name.
 pub type Labels = BTreeMap<String, String>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum Test {
     In(Vec<String>),
     NotIn(Vec<String>),
@@ -24,21 +24,21 @@ enum Test {
     Never,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct Requirement {
     key: String,
     test: Test,
 }
 
 /// One term: all of its requirements must hold.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Term {
     labels: Vec<Requirement>,
     fields: Vec<Requirement>,
 }
 
 /// Several terms: any of them may hold.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct NodeSelector {
     terms: Vec<Term>,
 }

@@ -10,7 +10,8 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kijabi_client::Key;
 use kube::core::{Selector, SelectorExt as _};
 
-use crate::pod::{PodInfo, compile_selector};
+use crate::affinity::compile_selector;
+use crate::pod::PodInfo;
 
 /// All budgets.
 #[derive(Debug, Default)]

@@ -4,43 +4,28 @@
 //! plugins. A newcomer's trap: an assumed pod counts at once, before the API has heard of it;
 //! otherwise the next pod would be given the same room.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
-use kube::core::{Selector, SelectorExt as _};
 
+use crate::affinity::Rule;
 use crate::budgets::Budgets;
+use crate::census::{Census, Query};
 use crate::groups::{Owners, Services};
-use crate::limits;
 use crate::node::Node;
+pub use crate::node::Slot;
 use crate::plugins::dynamic_resources::Devices;
 use crate::plugins::image_locality::Images;
 use crate::pod::PodInfo;
-use crate::selector::Labels;
 use crate::storage::Storage;
-use crate::topology::Topology;
-
-/// Where a node stands in the picture.
-pub type Slot = usize;
+use crate::topology::{DomainCounts, Partition};
 
 #[derive(Clone, Copy)]
 struct Placement {
     slot: Slot,
     assumed: bool,
 }
-
-/// How many pods of a namespace match a selector, by node.
-struct Counter {
-    namespace: String,
-    selector: Selector,
-    by_slot: Vec<u32>,
-    last_used: u64,
-}
-
-/// Names a counter; good for the cycle that asked for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CounterId(usize);
 
 /// The picture.
 #[derive(Default)]
@@ -53,17 +38,9 @@ pub struct Cluster {
     /// Slots of present nodes, zones taking turns.
     order: Vec<Slot>,
     order_is_stale: bool,
-    counters: Vec<Counter>,
-    uses: u64,
-    anti_affine_pods: usize,
-    /// Nodes with pods that have affinity terms.
-    affine_slots: BTreeSet<Slot>,
-    /// By topology key; cleared when a node changes.
-    topologies: BTreeMap<String, Arc<Topology>>,
+    pub(crate) census: Census,
     /// Which nodes have which images.
     pub images: Images,
-    /// The labels of the namespaces, for affinity terms that select by them.
-    pub namespaces: BTreeMap<String, Labels>,
     /// The selectors of Services.
     pub services: Services,
     /// The selectors of the owners of pods.
@@ -91,11 +68,8 @@ impl Cluster {
     pub fn upsert_node(&mut self, node: &ApiNode) -> bool {
         let slot = self.slot_of(node.metadata.name.as_deref().unwrap_or_default());
         let Some(known) = self.nodes[slot].as_mut() else { return false };
-        let changed = known.update(node);
+        let changed = self.census.change_node(known, |known| known.update(node));
         self.order_is_stale |= changed;
-        if changed {
-            self.topologies.clear();
-        }
         self.images.set(slot, Some(node));
         changed
     }
@@ -104,9 +78,8 @@ impl Cluster {
     pub fn remove_node(&mut self, name: &str) {
         let Some(&slot) = self.by_name.get(name) else { return };
         if let Some(node) = self.nodes[slot].as_mut() {
-            node.present = false;
+            self.census.change_node(node, |node| node.present = false);
         }
-        self.topologies.clear();
         self.images.set(slot, None);
         self.order_is_stale = true;
         self.forget_if_empty(slot);
@@ -135,11 +108,7 @@ impl Cluster {
         self.storage.settle(uid);
         let slot = placement.slot;
         if let Some(pod) = self.nodes[slot].as_mut().and_then(|node| node.remove_pod(uid)) {
-            self.anti_affine_pods -= usize::from(pod.pod_affinity.has_required_anti());
-            if self.node(slot).affine_pods == 0 {
-                self.affine_slots.remove(&slot);
-            }
-            self.count(&pod, slot, false);
+            self.census.record(&pod, slot, -1);
         }
         self.forget_if_empty(slot);
         true
@@ -164,6 +133,11 @@ impl Cluster {
     /// Takes a promise back. True if there was one.
     pub fn release(&mut self, uid: &str) -> bool {
         self.promises.remove(uid).is_some()
+    }
+
+    /// Whether any node is promised to a pod.
+    pub fn has_promises(&self) -> bool {
+        !self.promises.is_empty()
     }
 
     /// The node that is promised to a pod.
@@ -220,68 +194,23 @@ impl Cluster {
         self.by_name.get(name).copied().filter(|slot| self.node(*slot).present)
     }
 
-    /// Whether any pod keeps others away from itself.
-    pub fn has_anti_affine_pods(&self) -> bool {
-        self.anti_affine_pods > 0
-    }
-
-    /// The nodes with pods that have affinity or anti-affinity terms.
-    pub fn affine_slots(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.affine_slots.iter().copied()
-    }
-
-    /// The domains of the node label `key`; valid until a node changes.
-    pub fn topology(&mut self, key: &str) -> Arc<Topology> {
-        if self.topologies.len() >= limits::TOPOLOGIES_MAX {
-            self.topologies.clear();
-        }
-        self.topologies
-            .entry(key.to_owned())
-            .or_insert_with(|| Arc::new(Topology::of(key, &self.nodes)))
-            .clone()
-    }
-
     /// All nodes that have pods or a Node object.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.by_name.values().copied()
     }
 
-    /// The counter of the pods in `namespace` that match `selector`, kept up to date from now on.
-    pub fn counter(&mut self, namespace: &str, selector: &Selector) -> CounterId {
-        self.uses += 1;
-        let uses = self.uses;
-        let known = self
-            .counters
-            .iter()
-            .position(|one| one.namespace == namespace && one.selector == *selector);
-        if let Some(at) = known {
-            self.counters[at].last_used = uses;
-            return CounterId(at);
-        }
-        let mut counter = Counter {
-            namespace: namespace.to_owned(),
-            selector: selector.clone(),
-            by_slot: vec![0; self.nodes.len()],
-            last_used: uses,
-        };
-        for (slot, node) in self.nodes.iter().enumerate() {
-            let pods = node.iter().flat_map(|node| node.pods.values());
-            counter.by_slot[slot] = pods.filter(|pod| counter.counts(pod)).count() as u32;
-        }
-        if self.counters.len() < limits::COUNTERS_MAX {
-            self.counters.push(counter);
-            return CounterId(self.counters.len() - 1);
-        }
-        // The one not asked for longest makes place; the ids of the others stay good.
-        let oldest = (0..self.counters.len()).min_by_key(|at| self.counters[*at].last_used);
-        let at = oldest.unwrap_or(0);
-        self.counters[at] = counter;
-        CounterId(at)
+    /// See [`Census::selected`].
+    pub(crate) fn selected(&mut self, query: &Query, partition: Partition) -> Arc<DomainCounts> {
+        self.census.selected(query, partition, &self.nodes)
     }
 
-    /// How many pods on the node at `slot` the counter counts.
-    pub fn counted(&self, counter: CounterId, slot: Slot) -> i64 {
-        self.counters[counter.0].by_slot.get(slot).copied().map_or(0, i64::from)
+    /// See [`Census::selecting`].
+    pub(crate) fn selecting(
+        &mut self,
+        pod: &PodInfo,
+        weight_of: impl Fn(Rule) -> Option<i64>,
+    ) -> Vec<(i64, Arc<DomainCounts>)> {
+        self.census.selecting(pod, weight_of, &self.nodes)
     }
 
     fn put(&mut self, pod: Arc<PodInfo>, node: &str, assumed: bool) {
@@ -289,25 +218,9 @@ impl Cluster {
         self.release(&pod.uid);
         let slot = self.slot_of(node);
         self.placements.insert(pod.uid.clone(), Placement { slot, assumed });
-        self.anti_affine_pods += usize::from(pod.pod_affinity.has_required_anti());
-        if pod.pod_affinity.has_any() {
-            self.affine_slots.insert(slot);
-        }
-        self.count(&pod, slot, true);
+        self.census.record(&pod, slot, 1);
         if let Some(node) = self.nodes[slot].as_mut() {
             node.add_pod(pod);
-        }
-    }
-
-    fn count(&mut self, pod: &PodInfo, slot: Slot, added: bool) {
-        for counter in &mut self.counters {
-            if counter.by_slot.len() <= slot {
-                counter.by_slot.resize(slot + 1, 0);
-            }
-            if counter.counts(pod) {
-                let count = &mut counter.by_slot[slot];
-                *count = if added { *count + 1 } else { count.saturating_sub(1) };
-            }
         }
     }
 
@@ -348,16 +261,6 @@ impl Cluster {
             .flat_map(|turn| zones.values().filter_map(move |zone| zone.get(turn)))
             .copied()
             .collect()
-    }
-}
-
-// === impl Counter ===
-
-impl Counter {
-    fn counts(&self, pod: &PodInfo) -> bool {
-        !pod.terminating
-            && pod.key.namespace == self.namespace
-            && self.selector.matches(&pod.labels)
     }
 }
 
@@ -414,25 +317,5 @@ mod tests {
         assert!(cluster.holds(&one.uid) && cluster.order().is_empty());
         cluster.remove(&one.uid);
         assert!(cluster.by_name.is_empty());
-    }
-
-    #[test]
-    fn counters_follow_pods_that_come_and_go() {
-        let mut cluster = Cluster::default();
-        cluster.upsert_node(&node("n", json!({})));
-        let slot = cluster.find("n").unwrap();
-        let web = |name: &str| pod(name, json!({"labels": {"app": "web"}}));
-        cluster.place(web("one"), "n");
-        let selector: Selector = [("app", "web")].into_iter().collect();
-        let counter = cluster.counter("default", &selector);
-        assert_eq!(cluster.counted(counter, slot), 1);
-        cluster.place(web("two"), "n");
-        cluster.place(pod("other", json!({"labels": {"app": "db"}})), "n");
-        assert_eq!(cluster.counted(counter, slot), 2);
-        cluster.place(pod("two", json!({"labels": {"app": "web"}, "terminating": true})), "n");
-        assert_eq!(cluster.counted(counter, slot), 1, "pods that are going do not count");
-        cluster.remove("uid-one");
-        let again = cluster.counter("default", &selector);
-        assert_eq!((again, cluster.counted(again, slot)), (counter, 0));
     }
 }

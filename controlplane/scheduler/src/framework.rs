@@ -231,7 +231,8 @@ impl fmt::Display for Reason {
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Affinity => "node(s) didn't match Pod's node affinity/selector",
             Self::EnforcedAffinity => "node(s) didn't match scheduler-enforced node affinity",
-Self::Extender => "node(s) were not accepted by an extender", Self::NotNamed => "node(s) didn't satisfy plugin(s) [NodeAffinity]",
+            Self::Extender => "node(s) were not accepted by an extender",
+            Self::NotNamed => "node(s) didn't satisfy plugin(s) [NodeAffinity]",
             Self::Ports => "node(s) didn't have free ports for the requested pod ports",
             Self::Short(_) => "Insufficient resources",
             Self::VolumeInUse => {
@@ -244,7 +245,7 @@ Self::Extender => "node(s) were not accepted by an extender", Self::NotNamed => 
                 "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"
             }
             Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
-Self::NoStorageCapacity => "node(s) did not have enough free storage",
+            Self::NoStorageCapacity => "node(s) did not have enough free storage",
             Self::VolumeZone => "node(s) had no available volume zone",
             Self::Spread => "node(s) didn't match pod topology spread constraints",
             Self::SpreadLabel => {

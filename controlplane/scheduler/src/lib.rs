@@ -4,7 +4,9 @@
 //! the store; it uses the Kubernetes API as any client would. A newcomer's trap: decisions are made
 //! one at a time under one lock and in microseconds; only the requests to the API run side by side.
 
+mod affinity;
 pub mod budgets;
+mod census;
 pub mod check;
 pub mod cluster;
 pub mod config;
@@ -25,7 +27,7 @@ pub mod schedule;
 pub mod storage;
 #[cfg(test)]
 mod testing;
-pub mod topology;
+mod topology;
 mod volumes;
 mod watch;
 

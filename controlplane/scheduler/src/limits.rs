@@ -21,10 +21,12 @@ pub const NODES_TO_FIND_MIN: usize = 100;
 /// Nodes on which pods may be replaced by a more important one, of which the best is taken
 /// (kube-scheduler's `minCandidateNodesAbsolute`); a tenth of the nodes if that is more.
 pub const PREEMPTION_CANDIDATES_MIN: usize = 100;
-/// Counters of pods by label selector kept up to date for topology spreading.
-pub const COUNTERS_MAX: usize = 256;
-/// Node labels whose domains are kept numbered.
-pub const TOPOLOGIES_MAX: usize = 64;
+/// Selectors of spread constraints and affinity terms whose pod counts are kept up to date.
+pub const QUERIES_MAX: usize = 256;
+/// Topologies over which the counts of one selector are kept.
+pub const QUERY_TOPOLOGIES_MAX: usize = 4;
+/// Topologies kept: one for each combination of a topology key and eligible nodes.
+pub const TOPOLOGIES_MAX: usize = 256;
 /// How long a call to an extender may take unless `httpTimeout` says otherwise.
 pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an extender's response, which may hold whole Node objects.

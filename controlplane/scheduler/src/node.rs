@@ -17,6 +17,9 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The label that names a node.
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
+/// Where a node stands in the picture.
+pub type Slot = usize;
+
 /// One node.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
@@ -40,10 +43,6 @@ pub struct Node {
     pub ports: Vec<HostPort>,
     /// Its pods by uid.
     pub pods: BTreeMap<String, Arc<PodInfo>>,
-    /// How many of its pods keep others away from themselves.
-    pub anti_affine_pods: usize,
-    /// How many of its pods say anything about being near others or not.
-    pub affine_pods: usize,
 }
 
 // === impl Node ===
@@ -80,8 +79,6 @@ impl Node {
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
         self.ports.extend(pod.host_ports.iter().cloned());
-        self.anti_affine_pods += usize::from(pod.pod_affinity.has_required_anti());
-        self.affine_pods += usize::from(pod.pod_affinity.has_any());
         self.pods.insert(pod.uid.clone(), pod);
     }
 
@@ -90,8 +87,6 @@ impl Node {
         let pod = self.pods.remove(uid)?;
         self.requested.subtract(&pod.requests);
         self.scored.subtract(&pod.scored);
-        self.anti_affine_pods -= usize::from(pod.pod_affinity.has_required_anti());
-        self.affine_pods -= usize::from(pod.pod_affinity.has_any());
         for port in &pod.host_ports {
             if let Some(at) = self.ports.iter().position(|taken| taken == port) {
                 self.ports.swap_remove(at);

@@ -14,6 +14,7 @@ use kijabi_client::resource_claims::{ClaimName, claims_of};
 use kijabi_client::volumes::claim_name;
 use kube::core::{Expression, Selector};
 
+use crate::affinity::{self, Namespaces, PodSelector, Rule, compile_selector};
 use crate::config::Profile;
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, NodeSelector, Term};
@@ -129,7 +130,7 @@ pub struct PodInfo {
     /// The ResourceClaims it uses.
     pub resource_claims: Vec<ClaimName>,
     /// Affinity to other pods.
-    pub pod_affinity: crate::plugins::inter_pod_affinity::Terms,
+    pub(crate) affinity_terms: Vec<Arc<affinity::Term>>,
 }
 
 // === impl PodInfo ===
@@ -164,7 +165,7 @@ impl PodInfo {
                 .chain(&profile.args.added_affinity)
                 .flat_map(preferences)
                 .collect(),
-            images: crate::plugins::image_locality::images_of(spec),
+            images: images_of(spec),
             spreads: spec
                 .topology_spread_constraints
                 .iter()
@@ -189,7 +190,7 @@ impl PodInfo {
             claims: claims(pod, spec),
             resource_claims: claims_of(pod).map(|(_, name)| name).collect(),
             gated: is_gated(pod, spec, profile.honors_gates),
-            pod_affinity: crate::plugins::inter_pod_affinity::Terms::compile(
+            affinity_terms: affinity::compile_terms(
                 affinity,
                 meta.namespace.as_deref().unwrap_or_default(),
                 &labels,
@@ -197,6 +198,15 @@ impl PodInfo {
             labels,
             profile,
         })
+    }
+
+    /// Its affinity terms with this rule.
+    pub(crate) fn terms(&self, rule: Rule) -> impl Iterator<Item = &affinity::Term> {
+        self.affinity_terms.iter().map(Arc::as_ref).filter(move |term| term.rule == rule)
+    }
+
+    pub(crate) fn is_selected_by(&self, selector: &PodSelector, namespaces: &Namespaces) -> bool {
+        selector.matches(&self.key.namespace, &self.labels, namespaces)
     }
 
     /// Whether the pod tolerates a taint.
@@ -222,6 +232,17 @@ fn preferences(affinity: &NodeAffinity) -> impl Iterator<Item = Preference> {
         weight: i64::from(one.weight),
         term: Term::compile(&one.preference),
     })
+}
+
+/// The images of a pod's containers and image volumes, with `:latest` where they have no tag.
+fn images_of(spec: &PodSpec) -> Vec<String> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let volumes =
+        spec.volumes.iter().flatten().filter_map(|one| one.image.as_ref()?.reference.as_ref());
+    let tagged = |name: &String| {
+        if name.rfind(':') > name.rfind('/') { name.clone() } else { format!("{name}:latest") }
+    };
+    containers.filter_map(|one| one.image.as_ref()).chain(volumes).map(tagged).collect()
 }
 
 fn is_gated(pod: &Pod, spec: &PodSpec, honors_gates: bool) -> bool {
@@ -264,18 +285,6 @@ impl Spread {
             honor_taints: honored(&constraint.node_taints_policy, false),
         }
     }
-}
-
-/// A label selector; one that is absent or malformed matches nothing.
-pub fn compile_selector(
-    selector: Option<k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector>,
-) -> Selector {
-    let nothing = || {
-        [Expression::Exists(String::new()), Expression::DoesNotExist(String::new())]
-            .into_iter()
-            .collect()
-    };
-    selector.and_then(|selector| Selector::try_from(selector).ok()).unwrap_or_else(nothing)
 }
 
 /// Whether one toleration covers a taint.

@@ -79,14 +79,11 @@ impl World {
 
     /// The same with all that is decided about a pod that goes nowhere.
     pub(crate) fn decide(&mut self, pod: &Arc<PodInfo>) -> Result<String, Unschedulable> {
-        let chance = &mut self.chance;
-        let mut random = |below: u64| {
-            *chance = chance
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407);
-            (*chance >> 33) % below
-        };
-        decide(pod, &mut self.cluster, None, &mut random)
+        decide(pod, &mut self.cluster, None, &mut |below| draw(&mut self.chance, below))
+    }
+
+    pub(crate) fn random(&mut self, below: u64) -> u64 {
+        draw(&mut self.chance, below)
     }
 
     pub(crate) fn cordon(&mut self, name: &str) {
@@ -113,4 +110,9 @@ impl World {
         all.sort_unstable();
         all
     }
+}
+
+fn draw(state: &mut u64, below: u64) -> u64 {
+    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+    (*state >> 33) % below
 }

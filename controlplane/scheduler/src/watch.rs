@@ -286,18 +286,9 @@ where
 fn on_namespace(shared: &Shared, change: &Change<Namespace>) {
     let name = Key::of(change.latest().as_ref()).name;
     let mut state = shared.state.lock();
-    let state = &mut *state;
-    match &change.new {
-        Some(namespace) => {
-            let labels = namespace.metadata.labels.clone().unwrap_or_default();
-            let old = state.cluster.namespaces.insert(name, labels.clone());
-            if old.as_ref() != Some(&labels) {
-                state.queue.notice(Event::NamespaceChanged, clock::now());
-            }
-        }
-        None => {
-            state.cluster.namespaces.remove(&name);
-        }
+    let labels = change.new.as_ref().map(|one| one.metadata.labels.clone().unwrap_or_default());
+    if state.cluster.census.set_namespace(&name, labels) {
+        state.queue.notice(Event::NamespaceChanged, clock::now());
     }
     shared.wake.notify_one();
 }

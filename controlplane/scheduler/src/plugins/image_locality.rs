@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, PodSpec};
+use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
@@ -46,17 +46,6 @@ impl Images {
             }
         }
     }
-}
-
-/// The images of a pod's containers and image volumes, with `:latest` where they have no tag.
-pub(crate) fn images_of(spec: &PodSpec) -> Vec<String> {
-    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-    let volumes =
-        spec.volumes.iter().flatten().filter_map(|one| one.image.as_ref()?.reference.as_ref());
-    let tagged = |name: &String| {
-        if name.rfind(':') > name.rfind('/') { name.clone() } else { format!("{name}:latest") }
-    };
-    containers.filter_map(|one| one.image.as_ref()).chain(volumes).map(tagged).collect()
 }
 
 struct Locality {

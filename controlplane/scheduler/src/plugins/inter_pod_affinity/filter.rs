@@ -1,101 +1,87 @@
 //! The required terms, of the pod and of the pods already placed.
 //!
-//! Owns: counting by domain for one pod. Must not know: preferences. A newcomer's trap: the first of
-//! a group that wants to be near itself may go anywhere, or no group could ever start.
+//! The first of a group that wants to be near itself may go anywhere, or no group could ever start.
 
-use super::{Domains, Term};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{WeightedSum, query};
+use crate::affinity::{Rule, Term};
+use crate::census::Query;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
+use crate::topology::{DomainCounts, Partition, add_count};
 
 struct Required {
-    near: Domains,
-    away: Domains,
-    kept_away_by: Domains,
-    /// Whether the pod itself is meant by all its own terms.
-    means_itself: bool,
+    /// The pods that all affinity terms select, and their counts for each term.
+    wanted: Query,
+    near: Vec<Arc<DomainCounts>>,
+    wants_itself: bool,
+    /// For each anti-affinity term.
+    away: Vec<Arc<DomainCounts>>,
+    kept_away_by: WeightedSum,
+    /// What imagined moves add to `kept_away_by`, by topology key and value.
+    corrections: BTreeMap<(String, String), i64>,
 }
 
-/// Concerns pods with required terms, and all pods while any placed pod keeps others away.
+/// Concerns pods with required terms, and pods that a placed or nominated pod may keep away.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
-    let terms = &pod.pod_affinity;
-    let own = !terms.required.is_empty() || !terms.required_anti.is_empty();
-    if !own && !cluster.has_anti_affine_pods() {
+    let wanted = query(pod.terms(Rule::Affinity));
+    let mut count = |query: &Query, term: &Term| {
+        cluster.selected(query, Partition::by_label(&term.topology_key))
+    };
+    let near: Vec<_> = pod.terms(Rule::Affinity).map(|term| count(&wanted, term)).collect();
+    let away: Vec<_> =
+        pod.terms(Rule::AntiAffinity).map(|term| count(&query([term]), term)).collect();
+    let kept_away_by =
+        WeightedSum::of(cluster.selecting(pod, |rule| (rule == Rule::AntiAffinity).then_some(1)));
+    if near.is_empty() && away.is_empty() && kept_away_by.is_empty() && !cluster.has_promises() {
         return None;
     }
-    let mut required = Required {
-        near: Domains::default(),
-        away: Domains::default(),
-        kept_away_by: Domains::default(),
-        means_itself: terms.required.iter().all(|term| term.means(pod, &cluster.namespaces)),
-    };
-    let slots: Vec<Slot> =
-        if own { cluster.slots().collect() } else { cluster.affine_slots().collect() };
-    for slot in slots {
-        let node = cluster.node(slot);
-        if !node.present || (!own && node.anti_affine_pods == 0) {
-            continue;
-        }
-        for placed in node.pods.values() {
-            required.count(pod, placed, cluster, slot, 1);
-        }
-    }
-    Some(Box::new(required))
-}
-
-// === impl Required ===
-
-impl Required {
-    /// Adds `by` to all that `placed` counts for; what is zero is not there.
-    fn count(&mut self, pod: &PodInfo, placed: &PodInfo, cluster: &Cluster, slot: Slot, by: i64) {
-        let labels = &cluster.node(slot).labels;
-        let add = |domains: &mut Domains, term: &Term| domains.add(term, labels, by);
-        let spaces = &cluster.namespaces;
-        for term in placed.pod_affinity.required_anti.iter().filter(|term| term.means(pod, spaces))
-        {
-            add(&mut self.kept_away_by, term);
-        }
-        let near = &pod.pod_affinity.required;
-        if !near.is_empty() && near.iter().all(|term| term.means(placed, spaces)) {
-            for term in near {
-                add(&mut self.near, term);
-            }
-        }
-        for term in pod.pod_affinity.required_anti.iter().filter(|term| term.means(placed, spaces))
-        {
-            add(&mut self.away, term);
-        }
-    }
-
-    fn is_near(&self, view: View<'_>, slot: Slot) -> bool {
-        let labels = &view.node(slot).labels;
-        let terms = &view.pod.pod_affinity.required;
-        if !terms.iter().all(|term| labels.contains_key(&term.topology_key)) {
-            return false;
-        }
-        let starts_a_group = self.near.is_empty() && self.means_itself;
-        starts_a_group || terms.iter().all(|term| self.near.at(&term.topology_key, labels) > 0)
-    }
+    let wants_itself = wanted.selects(pod, cluster.census.namespaces());
+    let corrections = BTreeMap::new();
+    Some(Box::new(Required { wanted, near, wants_itself, away, kept_away_by, corrections }))
 }
 
 impl Filter for Required {
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let plugin = Plugin::InterPodAffinity;
-        if !self.is_near(view, slot) {
+        let starts_a_group = self.wants_itself && self.near.iter().all(|one| one.pods.is_empty());
+        let is_near = |pods: i64| pods > 0 || starts_a_group;
+        if !self.near.iter().all(|counts| counts.around(slot).is_some_and(is_near)) {
             return Err(Refusal::final_(plugin, Reason::PodAffinity));
         }
-        let labels = &view.node(slot).labels;
-        if self.away.total(labels) > 0 {
+        if self.away.iter().any(|counts| counts.around(slot).is_some_and(|pods| pods > 0)) {
             return Err(Refusal::resolvable(plugin, Reason::PodAntiAffinity));
         }
-        if self.kept_away_by.total(labels) > 0 {
+        let here = |(key, value): &(String, String)| view.node(slot).labels.get(key) == Some(value);
+        let corrections = self.corrections.iter().filter(|(domain, _)| here(domain));
+        if self.kept_away_by.around(slot) + corrections.map(|(_, by)| by).sum::<i64>() > 0 {
             return Err(Refusal::resolvable(plugin, Reason::ExistingAntiAffinity));
         }
         Ok(())
     }
 
     fn moved(&mut self, view: View<'_>, slot: Slot, other: &PodInfo, there: bool) {
-        self.count(view.pod, other, view.cluster, slot, if there { 1 } else { -1 });
+        let (spaces, by) = (view.cluster.census.namespaces(), if there { 1 } else { -1 });
+        if self.wanted.selects(other, spaces) {
+            for counts in &mut self.near {
+                Arc::make_mut(counts).add(slot, by);
+            }
+        }
+        for (term, counts) in view.pod.terms(Rule::AntiAffinity).zip(&mut self.away) {
+            if other.is_selected_by(&term.pods, spaces) {
+                Arc::make_mut(counts).add(slot, by);
+            }
+        }
+        for term in other.terms(Rule::AntiAffinity) {
+            if view.pod.is_selected_by(&term.pods, spaces)
+                && let Some(value) = view.node(slot).labels.get(&term.topology_key)
+            {
+                add_count(&mut self.corrections, (term.topology_key.clone(), value.clone()), by);
+            }
+        }
     }
 }
 
@@ -156,5 +142,32 @@ mod tests {
             refused.contains("1 node(s) didn't satisfy existing pods anti-affinity rules"),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn a_nominated_pod_keeps_others_away_before_it_is_placed() {
+        let mut world = world();
+        world.cluster.promise(pod("shy", json!({"affinity": {"podAntiAffinity": term()}})), "b1");
+        let web = pod("web", json!({"labels": {"app": "web"}, "nodeSelector": {"zone": "b"}}));
+        assert!(world.place(&web).unwrap_err().contains("existing pods anti-affinity rules"));
+    }
+
+    #[test]
+    fn each_of_many_tenants_keeps_its_node_to_itself() {
+        let mut world = World::of(&[]);
+        let others = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
+            {"topologyKey": "host", "labelSelector": {}, "mismatchLabelKeys": ["tenant"]}]}});
+        let tenants = ["a", "b", "c", "d", "e", "f", "g", "h"];
+        for name in tenants {
+            world.cluster.upsert_node(&node(name, json!({"labels": {"host": name}})));
+            world
+                .cluster
+                .place(pod(name, json!({"labels": {"tenant": name}, "affinity": others})), name);
+        }
+        for name in tenants {
+            let second = pod(&format!("{name}2"), json!({"labels": {"tenant": name}}));
+            assert_eq!(world.place(&second).unwrap(), name);
+        }
+        assert!(world.place(&pod("stranger", json!({}))).is_err());
     }
 }

@@ -1,162 +1,72 @@
 //! InterPodAffinity: pods that want to be near other pods, or away from them.
 //!
-//! Owns: the terms of a pod, compiled. Must not know: nodes' own rules. A newcomer's trap: a pod
-//! already placed can keep a new one away, though the new one says nothing.
+//! Terms work both ways: a placed pod can attract or repel a new one that has no terms itself.
 
 pub mod filter;
 pub mod score;
 
-use k8s_openapi::api::core::v1::{Affinity, PodAffinityTerm, WeightedPodAffinityTerm};
-use kube::core::{Expression, Selector, SelectorExt as _};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::sync::Arc;
 
-use crate::pod::{PodInfo, compile_selector};
-use crate::selector::Labels;
+use crate::affinity::{Namespaces, Rule, Term};
+use crate::census::Query;
+use crate::cluster::Slot;
+use crate::pod::PodInfo;
+use crate::topology::{DomainCounts, Topology};
 
-/// One term: which pods, and how near.
-#[derive(Clone, Debug)]
-pub struct Term {
-    namespaces: BTreeSet<String>,
-    namespace_selector: Option<Selector>,
-    selector: Selector,
-    /// The node label whose equal values mean near.
-    pub topology_key: String,
+/// Counts of a sum that are looked up for each node. Smaller ones are added up in advance, because
+/// hundreds of distinct terms may select one pod.
+const LOOKUPS_MAX: usize = 4;
+
+/// A weighted sum of counts by domain.
+struct WeightedSum {
+    largest: Vec<(i64, Arc<DomainCounts>)>,
+    rest: Vec<(Arc<Topology>, Vec<i64>)>,
 }
 
-/// All terms of a pod.
-#[derive(Clone, Debug, Default)]
-pub struct Terms {
-    required: Vec<Term>,
-    required_anti: Vec<Term>,
-    /// Positive to be near, negative to be away.
-    preferred: Vec<(i64, Term)>,
-}
-
-/// Sums by topology key and value; sums of zero are left out.
-#[derive(Default)]
-struct Domains(BTreeMap<String, BTreeMap<String, i64>>);
-
-impl Domains {
-    /// Adds to the term's domain of the node with `labels`.
-    fn add(&mut self, term: &Term, labels: &Labels, amount: i64) {
-        let Some(value) = labels.get(&term.topology_key) else { return };
-        let sums = self.0.entry(term.topology_key.clone()).or_default();
-        let sum = sums.entry(value.clone()).or_default();
-        *sum += amount;
-        if *sum == 0 {
-            sums.remove(value);
+impl WeightedSum {
+    fn of(mut parts: Vec<(i64, Arc<DomainCounts>)>) -> Self {
+        parts.retain(|(_, counts)| !counts.pods.is_empty());
+        parts.sort_by_key(|(_, counts)| Reverse(counts.pods.len()));
+        let mut rest: Vec<(Arc<Topology>, Vec<i64>)> = Vec::new();
+        for (weight, counts) in parts.split_off(parts.len().min(LOOKUPS_MAX)) {
+            let known = rest.iter().position(|(one, _)| Arc::ptr_eq(one, &counts.topology));
+            let at = known.unwrap_or_else(|| {
+                rest.push((counts.topology.clone(), vec![0; counts.topology.domains]));
+                rest.len() - 1
+            });
+            for (domain, pods) in &counts.pods {
+                rest[at].1[*domain] += weight * pods;
+            }
         }
+        Self { largest: parts, rest }
     }
 
-    /// The sum in the node's domain of one topology key.
-    fn at(&self, key: &str, labels: &Labels) -> i64 {
-        labels.get(key).and_then(|value| self.0.get(key)?.get(value)).copied().unwrap_or(0)
-    }
-
-    /// The sum over all domains of the node.
-    fn total(&self, labels: &Labels) -> i64 {
-        self.0.keys().map(|key| self.at(key, labels)).sum()
+    /// The sum over all domains of a node.
+    fn around(&self, slot: Slot) -> i64 {
+        let largest =
+            self.largest.iter().filter_map(|(weight, one)| Some(weight * one.around(slot)?));
+        let rest =
+            self.rest.iter().filter_map(|(topology, sums)| Some(sums[topology.domain(slot)?]));
+        largest.chain(rest).sum()
     }
 
     fn is_empty(&self) -> bool {
-        self.0.values().all(BTreeMap::is_empty)
+        self.largest.is_empty()
+    }
+}
+
+/// The pods that all `terms` select.
+fn query<'a>(terms: impl IntoIterator<Item = &'a Term>) -> Query {
+    Query {
+        all_of: terms.into_iter().map(|term| term.pods.clone()).collect(),
+        counts_terminating: true,
     }
 }
 
 /// Whether a required term of either pod makes `other` matter to where `pod` fits.
-pub(crate) fn are_related(
-    pod: &PodInfo,
-    other: &PodInfo,
-    namespaces: &BTreeMap<String, Labels>,
-) -> bool {
-    let mut own = pod.pod_affinity.required.iter().chain(&pod.pod_affinity.required_anti);
-    own.any(|term| term.means(other, namespaces))
-        || other.pod_affinity.required_anti.iter().any(|term| term.means(pod, namespaces))
-}
-
-// === impl Terms ===
-
-impl Terms {
-    /// Compiles the terms of a pod in `namespace` with `labels`.
-    pub fn compile(affinity: Option<&Affinity>, namespace: &str, labels: &Labels) -> Self {
-        let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-        let away = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-        let all = |terms: Option<&Vec<PodAffinityTerm>>| -> Vec<Term> {
-            terms.into_iter().flatten().map(|term| Term::compile(term, namespace, labels)).collect()
-        };
-        let weighted = |terms: Option<&Vec<WeightedPodAffinityTerm>>, sign: i64| {
-            let compile = |one: &WeightedPodAffinityTerm| {
-                (
-                    sign * i64::from(one.weight),
-                    Term::compile(&one.pod_affinity_term, namespace, labels),
-                )
-            };
-            terms.into_iter().flatten().map(compile).collect::<Vec<_>>()
-        };
-        let mut preferred = weighted(
-            near.and_then(|near| {
-                near.preferred_during_scheduling_ignored_during_execution.as_ref()
-            }),
-            1,
-        );
-        preferred.extend(weighted(
-            away.and_then(|away| {
-                away.preferred_during_scheduling_ignored_during_execution.as_ref()
-            }),
-            -1,
-        ));
-        Self {
-            required: all(near.and_then(|near| {
-                near.required_during_scheduling_ignored_during_execution.as_ref()
-            })),
-            required_anti: all(away.and_then(|away| {
-                away.required_during_scheduling_ignored_during_execution.as_ref()
-            })),
-            preferred,
-        }
-    }
-
-    /// Whether the pod insists on keeping others away.
-    pub fn has_required_anti(&self) -> bool {
-        !self.required_anti.is_empty()
-    }
-
-    /// Whether the pod says anything about being near others or not.
-    pub fn has_any(&self) -> bool {
-        self.has_required_anti() || !self.required.is_empty() || !self.preferred.is_empty()
-    }
-}
-
-// === impl Term ===
-
-impl Term {
-    fn compile(term: &PodAffinityTerm, namespace: &str, labels: &Labels) -> Self {
-        let mut selector = compile_selector(term.label_selector.clone());
-        for key in term.match_label_keys.iter().flatten() {
-            if let Some(value) = labels.get(key) {
-                selector.extend([Expression::Equal(key.clone(), value.clone())]);
-            }
-        }
-        for key in term.mismatch_label_keys.iter().flatten() {
-            if let Some(value) = labels.get(key) {
-                selector.extend([Expression::NotIn(key.clone(), [value.clone()].into())]);
-            }
-        }
-        let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
-        if namespaces.is_empty() && term.namespace_selector.is_none() {
-            namespaces.insert(namespace.to_owned());
-        }
-        let namespace_selector =
-            term.namespace_selector.clone().map(|selector| compile_selector(Some(selector)));
-        Self { namespaces, namespace_selector, selector, topology_key: term.topology_key.clone() }
-    }
-
-    /// Whether the term means `pod`.
-    fn means(&self, pod: &PodInfo, namespaces: &BTreeMap<String, Labels>) -> bool {
-        let in_namespace = self.namespaces.contains(&pod.key.namespace)
-            || self.namespace_selector.as_ref().is_some_and(|selector| {
-                namespaces.get(&pod.key.namespace).is_some_and(|labels| selector.matches(labels))
-            });
-        in_namespace && self.selector.matches(&pod.labels)
-    }
+pub(crate) fn are_related(pod: &PodInfo, other: &PodInfo, namespaces: &Namespaces) -> bool {
+    let mut own = pod.terms(Rule::Affinity).chain(pod.terms(Rule::AntiAffinity));
+    own.any(|term| other.is_selected_by(&term.pods, namespaces))
+        || other.terms(Rule::AntiAffinity).any(|term| pod.is_selected_by(&term.pods, namespaces))
 }

@@ -1,68 +1,41 @@
 //! The preferences, of the pod and of the pods already placed.
 //!
-//! Owns: summing weights by domain. Must not know: the required terms' refusals. A newcomer's trap: a
-//! placed pod that requires to be near such pods counts as a preference of weight 1.
+//! A placed pod's required affinity counts as a preference of `hardPodAffinityWeight`.
 
-use super::{Domains, Term};
+use super::{WeightedSum, query};
+use crate::affinity::Rule;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
 use crate::pod::PodInfo;
+use crate::topology::Partition;
 
-struct Preferred {
-    /// Weight by topology key and value.
-    domains: Domains,
-}
-
-/// Concerns pods with preferences, and all pods while any placed pod has terms.
+/// Concerns pods with preferences, and pods that a placed pod's terms select.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
-    let own = !pod.pod_affinity.preferred.is_empty();
-    if !own && pod.profile.args.ignore_preferred_terms_of_existing_pods {
+    let mut parts = Vec::new();
+    for term in &pod.affinity_terms {
+        if let Rule::Preference(weight) = term.rule {
+            let partition = Partition::by_label(&term.topology_key);
+            parts.push((weight, cluster.selected(&query([term.as_ref()]), partition)));
+        }
+    }
+    if parts.is_empty() && pod.profile.args.ignore_preferred_terms_of_existing_pods {
         return None;
     }
-    let mut preferred = Preferred { domains: Domains::default() };
-    let slots: Vec<Slot> =
-        if own { cluster.slots().collect() } else { cluster.affine_slots().collect() };
-    for slot in slots {
-        let node = cluster.node(slot);
-        if !node.present {
-            continue;
-        }
-        for placed in node.pods.values() {
-            preferred.count(pod, placed, cluster, slot);
-        }
-    }
-    if preferred.domains.is_empty() {
+    parts.extend(cluster.selecting(pod, |rule| match rule {
+        Rule::Preference(weight) => Some(weight),
+        Rule::Affinity => Some(pod.profile.args.hard_pod_affinity_weight),
+        Rule::AntiAffinity => None,
+    }));
+    let sum = WeightedSum::of(parts);
+    if sum.is_empty() {
         return None;
     }
-    Some(Box::new(preferred))
+    Some(Box::new(sum))
 }
 
-impl Preferred {
-    fn count(&mut self, pod: &PodInfo, placed: &PodInfo, cluster: &Cluster, slot: Slot) {
-        let labels = &cluster.node(slot).labels;
-        let spaces = &cluster.namespaces;
-        let mut add = |weight: i64, term: &Term| self.domains.add(term, labels, weight);
-        for (weight, term) in &pod.pod_affinity.preferred {
-            if term.means(placed, spaces) {
-                add(*weight, term);
-            }
-        }
-        for (weight, term) in &placed.pod_affinity.preferred {
-            if term.means(pod, spaces) {
-                add(*weight, term);
-            }
-        }
-        for term in &placed.pod_affinity.required {
-            if term.means(pod, spaces) {
-                add(pod.profile.args.hard_pod_affinity_weight, term);
-            }
-        }
-    }
-}
-
-impl Score for Preferred {
-    fn score(&self, view: View<'_>, slot: Slot) -> i64 {
-        self.domains.total(&view.node(slot).labels)
+impl Score for WeightedSum {
+    fn score(&self, _: View<'_>, slot: Slot) -> i64 {
+        self.around(slot)
     }
 
     fn normalize(&self, scores: &mut [i64]) {

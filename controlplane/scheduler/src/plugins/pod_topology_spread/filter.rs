@@ -1,28 +1,25 @@
 //! The hard constraints: a placement that would be more uneven than `maxSkew` is refused.
 //!
-//! Owns: counting by domain for one pod. Must not know: the soft constraints. A newcomer's trap: the
-//! minimum is over the domains that count, and with fewer domains than `minDomains` it is zero.
+//! The minimum is over the eligible domains; with fewer of them than `minDomains` it is zero.
 
 use std::sync::Arc;
 
-use kube::core::SelectorExt as _;
-
-use super::{constraints, is_eligible};
+use super::{constraints, partition, query};
+use crate::census::Query;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
-use crate::pod::{PodInfo, Spread};
-use crate::topology::Topology;
+use crate::pod::PodInfo;
+use crate::topology::DomainCounts;
 
-struct Domains {
-    spread: Spread,
-    topology: Arc<Topology>,
-    /// Matching pods by domain; none for domains without an eligible node.
-    matching: Vec<Option<i64>>,
-    least: i64,
-    itself: i64,
+struct Hard {
+    query: Query,
+    counts: Arc<DomainCounts>,
+    has_min_domains: bool,
+    /// How far above the minimum a domain may be before the pod is added.
+    excess_max: i64,
 }
 
-struct HardSpread(Vec<Domains>);
+struct HardSpread(Vec<Hard>);
 
 /// Concerns pods with hard constraints.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
@@ -30,45 +27,25 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     if hard.is_empty() {
         return None;
     }
-    let all = hard.iter().map(|spread| count(spread, &hard, pod, cluster)).collect();
-    Some(Box::new(HardSpread(all)))
-}
-
-/// Counts the matching pods in each domain of one constraint.
-fn count(spread: &Spread, hard: &[Spread], pod: &PodInfo, cluster: &mut Cluster) -> Domains {
-    let counter = cluster.counter(&pod.key.namespace, &spread.selector);
-    let all: Vec<_> = hard.iter().map(|one| cluster.topology(&one.topology_key)).collect();
-    let topology = cluster.topology(&spread.topology_key);
-    let mut matching: Vec<Option<i64>> = vec![None; topology.domains];
-    for (slot, domain) in topology.members() {
-        let pods = cluster.counted(counter, slot);
-        if (pods > 0 || matching[domain].is_none())
-            && all.iter().all(|one| one.domain(slot).is_some())
-            && is_eligible(spread, pod, cluster.node(slot))
-        {
-            *matching[domain].get_or_insert(0) += pods;
-        }
-    }
-    let least = least(&matching, spread);
-    let itself = i64::from(spread.selector.matches(&pod.labels));
-    Domains { spread: spread.clone(), topology, matching, least, itself }
-}
-
-/// The fewest in any domain; none if there are too few domains.
-fn least(matching: &[Option<i64>], spread: &Spread) -> i64 {
-    let enough = matching.iter().flatten().count() as i64 >= spread.min_domains;
-    if enough { matching.iter().flatten().copied().min().unwrap_or(0) } else { 0 }
+    let all = hard.iter().map(|spread| {
+        let query = query(spread, pod);
+        let counts = cluster.selected(&query, partition(spread, &hard, pod));
+        let has_min_domains = counts.topology.eligible_domains as i64 >= spread.min_domains;
+        let itself = i64::from(query.selects(pod, cluster.census.namespaces()));
+        Hard { query, counts, has_min_domains, excess_max: spread.max_skew - itself }
+    });
+    Some(Box::new(HardSpread(all.collect())))
 }
 
 impl Filter for HardSpread {
     fn filter(&self, _: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let plugin = Plugin::PodTopologySpread;
-        for domains in &self.0 {
-            let Some(domain) = domains.topology.domain(slot) else {
+        for hard in &self.0 {
+            let Some(there) = hard.counts.around(slot) else {
                 return Err(Refusal::final_(plugin, Reason::SpreadLabel));
             };
-            let there = domains.matching[domain].unwrap_or(0);
-            if there + domains.itself - domains.least > domains.spread.max_skew {
+            let minimum = if hard.has_min_domains { hard.counts.minimum() } else { 0 };
+            if there - minimum > hard.excess_max {
                 return Err(Refusal::resolvable(plugin, Reason::Spread));
             }
         }
@@ -76,21 +53,9 @@ impl Filter for HardSpread {
     }
 
     fn moved(&mut self, view: View<'_>, slot: Slot, other: &PodInfo, there: bool) {
-        let node = view.cluster.node(slot);
-        let has = |domains: &Domains| node.labels.contains_key(&domains.spread.topology_key);
-        if other.terminating
-            || other.key.namespace != view.pod.key.namespace
-            || !self.0.iter().all(has)
-        {
-            return;
-        }
-        for Domains { spread, topology, matching, least: fewest, .. } in &mut self.0 {
-            if spread.selector.matches(&other.labels)
-                && is_eligible(spread, view.pod, node)
-                && let Some(count) = topology.domain(slot).and_then(|one| matching[one].as_mut())
-            {
-                *count += if there { 1 } else { -1 };
-                *fewest = least(matching, spread);
+        for hard in &mut self.0 {
+            if hard.query.selects(other, view.cluster.census.namespaces()) {
+                Arc::make_mut(&mut hard.counts).add(slot, if there { 1 } else { -1 });
             }
         }
     }
@@ -134,5 +99,28 @@ mod tests {
         let refused =
             World::of(&[node("a", json!({}))]).place(&pod("p", spread("zone", 1))).unwrap_err();
         assert!(refused.contains("(missing required label)"), "{refused}");
+    }
+
+    #[test]
+    fn policies_decide_whether_an_unusable_zone_holds_the_minimum_at_zero() {
+        let taints = json!([{"key": "k", "effect": "NoSchedule"}]);
+        let usable = node("a", json!({"labels": {"zone": "1", "pool": "x"}}));
+        let nodes = [usable, node("b", json!({"labels": {"zone": "2"}, "taints": taints}))];
+        for (affinity, taints, min_domains, fits) in [
+            ("Honor", "Ignore", 1, true),
+            ("Ignore", "Honor", 1, true),
+            ("Ignore", "Ignore", 1, false),
+            ("Honor", "Honor", 2, false),
+        ] {
+            let mut spec = spread("zone", 1);
+            spec["nodeSelector"] = json!({"pool": "x"});
+            let constraint = &mut spec["topologySpreadConstraints"][0];
+            constraint["nodeAffinityPolicy"] = json!(affinity);
+            constraint["nodeTaintsPolicy"] = json!(taints);
+            constraint["minDomains"] = json!(min_domains);
+            let mut world = World::of(&nodes);
+            world.place(&pod("first", spec.clone())).unwrap();
+            assert_eq!(world.place(&pod("second", spec)).is_ok(), fits, "{affinity} {taints}");
+        }
     }
 }

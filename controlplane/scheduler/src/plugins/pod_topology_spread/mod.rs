@@ -9,24 +9,36 @@ pub mod score;
 
 use kube::core::{Expression, Selector, SelectorExt as _};
 
+use crate::affinity::{PodSelector, compile_selector};
+use crate::census::Query;
 use crate::cluster::Cluster;
 use crate::config::Defaulting;
-use crate::node::{HOSTNAME_LABEL, Node, ZONE_LABEL};
-use crate::pod::{NO_EXECUTE, NO_SCHEDULE, PodInfo, Spread};
+use crate::node::{HOSTNAME_LABEL, ZONE_LABEL};
+use crate::pod::{PodInfo, Spread};
+use crate::topology::Partition;
 
-/// Whether the node counts for a constraint.
-fn is_eligible(spread: &Spread, pod: &PodInfo, node: &Node) -> bool {
-    if spread.honor_affinity && !pod.admits_node(&node.name, &node.labels) {
-        return false;
+/// The pods that count for a constraint. As in Kubernetes, an empty selector counts none.
+fn query(spread: &Spread, pod: &PodInfo) -> Query {
+    let labels = if spread.selector.selects_all() {
+        compile_selector(None)
+    } else {
+        spread.selector.clone()
+    };
+    let all_of = vec![PodSelector::in_namespace(&pod.key.namespace, labels)];
+    Query { all_of, counts_terminating: false }
+}
+
+/// The domains of a constraint. Only nodes that have the keys of all of `required` are eligible.
+fn partition(spread: &Spread, required: &[Spread], pod: &PodInfo) -> Partition {
+    let mut partition = Partition::by_label(&spread.topology_key);
+    let keys = required.iter().map(|one| &one.topology_key);
+    partition.required_keys = keys.filter(|key| **key != spread.topology_key).cloned().collect();
+    if spread.honor_affinity {
+        partition.required_labels.clone_from(&pod.node_labels);
+        partition.required_nodes.clone_from(&pod.required_nodes);
     }
-    !spread.honor_taints
-        || node
-            .taints
-            .iter()
-            .filter(|taint| [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str()))
-            .all(|taint| {
-                pod.tolerates(&taint.key, taint.value.as_deref().unwrap_or_default(), &taint.effect)
-            })
+    partition.tolerations = spread.honor_taints.then(|| pod.tolerations.clone());
+    partition
 }
 
 /// Whether `other` counts for a hard constraint of `pod`.

@@ -5,22 +5,19 @@
 
 use std::sync::Arc;
 
-use super::{constraints, is_eligible, uses_system_defaults};
-use crate::cluster::{Cluster, CounterId, Slot};
+use super::{constraints, partition, query, uses_system_defaults};
+use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
 use crate::node::HOSTNAME_LABEL;
-use crate::pod::{PodInfo, Spread};
-use crate::topology::Topology;
+use crate::pod::PodInfo;
+use crate::topology::{DomainCounts, Partition, Topology};
 
 /// A score no node can have: the node is left out.
 const LEFT_OUT: i64 = -1;
 
 struct Soft {
-    spread: Spread,
-    counter: CounterId,
-    /// Matching pods by domain; unused for hostnames.
-    by_domain: Option<Vec<i64>>,
-    topology: Arc<Topology>,
+    max_skew: i64,
+    counts: Arc<DomainCounts>,
     /// Constraints over fewer domains weigh less.
     weight: f64,
 }
@@ -37,25 +34,32 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
     if spreads.is_empty() {
         return None;
     }
-    let constraints = spreads
-        .into_iter()
-        .map(|spread| Soft {
-            counter: cluster.counter(&pod.key.namespace, &spread.selector),
-            topology: cluster.topology(&spread.topology_key),
-            spread,
-            by_domain: None,
-            weight: 0.0,
-        })
-        .collect();
-    let mut score = SoftSpread { constraints, needs_all_labels: !uses_system_defaults(pod) };
+    let needs_all_labels = !uses_system_defaults(pod);
+    let constraints = spreads.iter().map(|spread| {
+        let partition = if spread.topology_key == HOSTNAME_LABEL {
+            Partition { by_node: true, ..Partition::by_label(HOSTNAME_LABEL) }
+        } else {
+            partition(spread, if needs_all_labels { &spreads } else { &[] }, pod)
+        };
+        let counts = cluster.selected(&query(spread, pod), partition);
+        Soft { max_skew: spread.max_skew, counts, weight: 0.0 }
+    });
+    let mut score = SoftSpread { constraints: constraints.collect(), needs_all_labels };
     let kept: Vec<Slot> =
         feasible.iter().copied().filter(|slot| !score.leaves_out(*slot)).collect();
-    for at in 0..score.constraints.len() {
-        let (domains, by_domain) = score.count(&score.constraints[at], pod, cluster, &kept);
-        score.constraints[at].weight = (domains as f64 + 2.0).ln();
-        score.constraints[at].by_domain = by_domain;
+    for soft in &mut score.constraints {
+        soft.weight = (domains_spanned(&soft.counts.topology, &kept) as f64 + 2.0).ln();
     }
     Some(Box::new(score))
+}
+
+fn domains_spanned(topology: &Topology, nodes: &[Slot]) -> usize {
+    if topology.partition.by_node {
+        return nodes.len();
+    }
+    let mut seen = vec![false; topology.domains];
+    let domains = nodes.iter().filter_map(|slot| topology.domain(*slot));
+    domains.filter(|domain| !std::mem::replace(&mut seen[*domain], true)).count()
 }
 
 // === impl SoftSpread ===
@@ -63,53 +67,20 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
 impl SoftSpread {
     fn leaves_out(&self, slot: Slot) -> bool {
         self.needs_all_labels
-            && self.constraints.iter().any(|soft| soft.topology.domain(slot).is_none())
-    }
-
-    /// How many domains the `kept` nodes span, and the matching pods in each of them.
-    fn count(
-        &self,
-        soft: &Soft,
-        pod: &PodInfo,
-        cluster: &Cluster,
-        kept: &[Slot],
-    ) -> (usize, Option<Vec<i64>>) {
-        if soft.spread.topology_key == HOSTNAME_LABEL {
-            return (kept.len(), None);
-        }
-        let mut spanned = vec![false; soft.topology.domains];
-        for domain in kept.iter().filter_map(|slot| soft.topology.domain(*slot)) {
-            spanned[domain] = true;
-        }
-        let mut by_domain = vec![0; soft.topology.domains];
-        for (slot, domain) in soft.topology.members() {
-            let pods = cluster.counted(soft.counter, slot);
-            if pods > 0
-                && spanned[domain]
-                && !self.leaves_out(slot)
-                && is_eligible(&soft.spread, pod, cluster.node(slot))
-            {
-                by_domain[domain] += pods;
-            }
-        }
-        (spanned.iter().filter(|is| **is).count(), Some(by_domain))
+            && self.constraints.iter().any(|soft| soft.counts.topology.domain(slot).is_none())
     }
 }
 
 impl Score for SoftSpread {
     /// Lower is better until normalized.
-    fn score(&self, view: View<'_>, slot: Slot) -> i64 {
+    fn score(&self, _: View<'_>, slot: Slot) -> i64 {
         if self.leaves_out(slot) {
             return LEFT_OUT;
         }
         let mut sum = 0.0;
         for soft in &self.constraints {
-            let Some(domain) = soft.topology.domain(slot) else { continue };
-            let count = match &soft.by_domain {
-                Some(pods) => pods[domain],
-                None => view.cluster.counted(soft.counter, slot),
-            };
-            sum += count as f64 * soft.weight + (soft.spread.max_skew - 1) as f64;
+            let Some(count) = soft.counts.around(slot) else { continue };
+            sum += count as f64 * soft.weight + (soft.max_skew - 1) as f64;
         }
         sum.round() as i64
     }
