@@ -56,14 +56,14 @@ impl fmt::Display for Key {
 
 /// One object appeared (`old` is none), changed, or went (`new` is none).
 #[derive(Debug)]
-pub struct Change<K> {
+pub struct ObjectChange<K> {
     /// As it was known before.
     pub old: Option<Arc<K>>,
     /// As it is now.
     pub new: Option<Arc<K>>,
 }
 
-impl<K> Change<K> {
+impl<K> ObjectChange<K> {
     /// The newest form there is of the object.
     pub fn latest(&self) -> &Arc<K> {
         self.new.as_ref().or(self.old.as_ref()).expect("a change has a before or an after")
@@ -73,7 +73,7 @@ impl<K> Change<K> {
 /// Which index entries an object belongs to.
 pub type IndexFn<K> = fn(&K) -> Vec<String>;
 
-type Subscriber<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
+type Subscriber<K> = Box<dyn Fn(&ObjectChange<K>) + Send + Sync>;
 
 struct Index<K> {
     name: &'static str,
@@ -118,7 +118,7 @@ impl<K: Resource + 'static> Cache<K> {
     }
 
     /// Calls `subscriber` for every change from now on. It runs on the watch's task: never wait.
-    pub fn subscribe(&self, subscriber: impl Fn(&Change<K>) + Send + Sync + 'static) {
+    pub fn subscribe(&self, subscriber: impl Fn(&ObjectChange<K>) + Send + Sync + 'static) {
         self.subscribers.write().push(Box::new(subscriber));
     }
 
@@ -202,10 +202,10 @@ impl<K: Resource + 'static> Cache<K> {
             Some(old) if old.meta().resource_version == new.meta().resource_version => {}
             // The same name with another identity: the old object was deleted unseen.
             Some(old) if old.meta().uid != new.meta().uid => {
-                self.tell(&Change { old: Some(old), new: None });
-                self.tell(&Change { old: None, new: Some(new) });
+                self.tell(&ObjectChange { old: Some(old), new: None });
+                self.tell(&ObjectChange { old: None, new: Some(new) });
             }
-            old => self.tell(&Change { old, new: Some(new) }),
+            old => self.tell(&ObjectChange { old, new: Some(new) }),
         }
     }
 
@@ -213,7 +213,7 @@ impl<K: Resource + 'static> Cache<K> {
     pub fn remove(&self, key: &Key) {
         let old = self.inner.write().remove(key);
         if let Some(old) = old {
-            self.tell(&Change { old: Some(old), new: None });
+            self.tell(&ObjectChange { old: Some(old), new: None });
         }
     }
 
@@ -237,7 +237,7 @@ impl<K: Resource + 'static> Cache<K> {
         self.synced.send_replace(true);
     }
 
-    fn tell(&self, change: &Change<K>) {
+    fn tell(&self, change: &ObjectChange<K>) {
         for subscriber in self.subscribers.read().iter() {
             subscriber(change);
         }

@@ -17,7 +17,7 @@ pub mod resource_claims;
 pub mod time;
 pub mod volumes;
 
-pub use cache::{Cache, Change, Key};
+pub use cache::{Cache, Key, ObjectChange};
 pub use queue::WorkQueue;
 
 /// The annotation of a service that names the node which answers for its load balancer's address. The

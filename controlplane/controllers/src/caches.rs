@@ -40,7 +40,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::owner::{controller_of, controller_uid};
-use crate::{accounttoken, bootstrapsigner, loadbalancer};
+use crate::pods;
 
 /// A kind that controllers watch.
 pub(crate) trait Watched:
@@ -125,30 +125,13 @@ impl<'a> Inputs<'a> {
         self.waited_for(self.caches.of::<K>())
     }
 
-    /// The ConfigMap that describes the cluster to those who join. The others that controllers read
-    /// are those of [`Watched`].
-    pub(crate) fn cluster_info(&self) -> Arc<Cache<ConfigMap>> {
-        self.waited_for(self.caches.selected("controllers-clusterinfo", |client| {
-            let name = format!("metadata.name={}", bootstrapsigner::NAME);
-            let api = Api::namespaced(client, bootstrapsigner::NAMESPACE);
-            (api, Config::default().fields(&name))
-        }))
-    }
-
-    /// The definition of the pools that load balancers get their addresses from.
-    pub(crate) fn definitions_of_pools(&self) -> Arc<Cache<CustomResourceDefinition>> {
-        self.waited_for(self.caches.selected("controllers-pool-definition", |client| {
-            let name = format!("metadata.name={}", loadbalancer::DEFINITION);
-            (Api::all(client), Config::default().fields(&name))
-        }))
-    }
-
-    /// The Secrets for tokens of service accounts.
-    pub(crate) fn account_tokens(&self) -> Arc<Cache<Secret>> {
-        self.waited_for(self.caches.selected("controllers-accounttokens", |client| {
-            let of_accounts = format!("type={}", accounttoken::SECRET_TYPE);
-            (Api::all(client), Config::default().fields(&of_accounts))
-        }))
+    /// The same for other objects of the kind than [`Watched::selection`], under a name of their own.
+    pub(crate) fn selected<K: Watched>(
+        &self,
+        name: &'static str,
+        selection: fn(Client) -> (Api<K>, Config),
+    ) -> Arc<Cache<K>> {
+        self.waited_for(self.caches.selected(name, selection))
     }
 
     fn waited_for<K: Watched>(&self, cache: Arc<Cache<K>>) -> Arc<Cache<K>> {
@@ -172,9 +155,9 @@ impl Watched for Pod {
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
         ("owner", controller_uid),
         ("orphan", orphan_namespace),
-        ("node", |pod| vec![crate::pods::node_of(pod).to_owned()]),
-        ("claim", crate::persistentvolume::claims_of),
-        ("resourceclaim", crate::resourceclaim::references_of),
+        ("node", |pod| vec![pods::node_of(pod).to_owned()]),
+        ("claim", pods::claims_of),
+        ("resourceclaim", pods::resource_claims_of),
     ];
 }
 
@@ -297,13 +280,27 @@ impl Watched for Endpoints {
     const NAME: &'static str = "controllers-endpoints";
 }
 
+/// Values of an EndpointSlice's `managed-by` label.
+pub(crate) const SLICE_CONTROLLER: &str = "endpointslice-controller.k8s.io";
+pub(crate) const MIRRORING_CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
+
+/// `namespace/name` of the slice's Service, if `manager` manages the slice.
+fn service_of(slice: &EndpointSlice, manager: &str) -> Vec<String> {
+    let label = |key: &str| slice.metadata.labels.as_ref()?.get(key);
+    let is_managed =
+        label("endpointslice.kubernetes.io/managed-by").is_some_and(|by| by == manager);
+    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
+    let service = label("kubernetes.io/service-name").filter(|_| is_managed);
+    service.map(|name| format!("{namespace}/{name}")).into_iter().collect()
+}
+
 impl Watched for EndpointSlice {
     const NAME: &'static str = "controllers-endpointslices";
 
     /// `service` and `mirror` (namespace/name): whose slice it is, by who keeps it.
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
-        ("service", crate::endpointslice::service_index),
-        ("mirror", crate::endpointslicemirroring::index),
+        ("service", |slice| service_of(slice, SLICE_CONTROLLER)),
+        ("mirror", |slice| service_of(slice, MIRRORING_CONTROLLER)),
     ];
 }
 
@@ -311,7 +308,7 @@ impl Watched for CertificateSigningRequest {
     const NAME: &'static str = "controllers-csr";
 }
 
-/// Of use only by name: see [`Inputs::definitions_of_pools`].
+/// Of use only by name: see [`Inputs::selected`].
 impl Watched for CustomResourceDefinition {
     const NAME: &'static str = "controllers-definitions";
 }

@@ -12,7 +12,7 @@ use kube::discovery::ApiResource;
 
 /// One kind, in the most preferred version that has it.
 #[derive(Clone, Debug)]
-pub(crate) struct Kind {
+pub(crate) struct ServedKind {
     pub(crate) resource: ApiResource,
     pub(crate) is_namespaced: bool,
     pub(crate) verbs: Vec<String>,
@@ -20,13 +20,13 @@ pub(crate) struct Kind {
 
 /// All kinds served.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Kinds {
-    all: Vec<Kind>,
+pub(crate) struct ServedKinds {
+    all: Vec<ServedKind>,
     /// Group versions whose list of kinds may be incomplete.
     pub(crate) stale: Vec<String>,
 }
 
-impl Kind {
+impl ServedKind {
     fn new(group: &str, version: &str, entry: APIResourceDiscovery) -> Option<Self> {
         let gvk = GroupVersionKind::gvk(group, version, &entry.response_kind?.kind?);
         Some(Self {
@@ -41,7 +41,7 @@ impl Kind {
     }
 }
 
-impl Kinds {
+impl ServedKinds {
     /// Asks the API what it serves.
     pub(crate) async fn discover(client: &Client) -> kube::Result<Self> {
         let core = client.list_core_api_versions_aggregated().await?.items;
@@ -64,22 +64,22 @@ impl Kinds {
                 self.stale.push(format!("{name}/{version}"));
             }
             let new = served.resources.into_iter().filter(|it| seen.insert(it.resource.clone()));
-            self.all.extend(new.filter_map(|entry| Kind::new(&name, &version, entry)));
+            self.all.extend(new.filter_map(|entry| ServedKind::new(&name, &version, entry)));
         }
     }
 
     /// The kinds that can be listed and deleted.
-    pub(crate) fn deletable(&self) -> impl Iterator<Item = &Kind> {
+    pub(crate) fn deletable(&self) -> impl Iterator<Item = &ServedKind> {
         self.all.iter().filter(|kind| kind.supports(verbs::LIST) && kind.supports(verbs::DELETE))
     }
 
     /// The kinds that the garbage collector watches. Events are many and have no owners.
-    pub(crate) fn collectable(&self) -> impl Iterator<Item = &Kind> {
+    pub(crate) fn collectable(&self) -> impl Iterator<Item = &ServedKind> {
         self.deletable().filter(|it| it.supports(verbs::WATCH) && it.resource.plural != "events")
     }
 
     /// The kind that an owner reference names. Its version may no longer be served.
-    pub(crate) fn find(&self, api_version: &str, kind: &str) -> Option<&Kind> {
+    pub(crate) fn find(&self, api_version: &str, kind: &str) -> Option<&ServedKind> {
         let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
         self.all.iter().find(|one| one.resource.kind == kind && one.resource.group == group)
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use kijabi_client::{Cache, Change, Key, WorkQueue};
+use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::SelectorExt as _;
@@ -70,13 +70,13 @@ pub(crate) async fn update<O: Remembered>(
     let data = data_of(&owner.template());
     let (step, old) = plan(all, &data);
     let newest = match step {
-        Step::Keep(revision) => revision,
-        Step::Renumber(revision, number) => {
+        RevisionStep::Keep(revision) => revision,
+        RevisionStep::Renumber(revision, number) => {
             let patch = Patch::Merge(json!({ "revision": number }));
             let name = revision.metadata.name.as_deref().unwrap_or_default();
             Arc::new(api.patch(name, &PatchParams::default(), &patch).await?)
         }
-        Step::Create(number) => {
+        RevisionStep::Create(number) => {
             let revision = new_revision(owner, &data, number);
             match api.create(&PostParams::default(), &revision).await {
                 Ok(made) => Arc::new(made),
@@ -99,7 +99,7 @@ pub(crate) async fn update<O: Remembered>(
 }
 
 #[derive(Debug)]
-enum Step {
+enum RevisionStep {
     Keep(Arc<ControllerRevision>),
     /// It is to be the newest again.
     Renumber(Arc<ControllerRevision>, i64),
@@ -111,7 +111,7 @@ enum Step {
 fn plan(
     mut all: Vec<Arc<ControllerRevision>>,
     data: &Value,
-) -> (Step, Vec<Arc<ControllerRevision>>) {
+) -> (RevisionStep, Vec<Arc<ControllerRevision>>) {
     all.sort_by(|one, other| {
         let key = |one: &ControllerRevision| (one.revision, one.metadata.name.clone());
         key(one).cmp(&key(other))
@@ -119,9 +119,9 @@ fn plan(
     let newest = all.iter().rposition(|one| is_of(one, data)).map(|at| all.remove(at));
     let next = all.last().map_or(0, |one| one.revision) + 1;
     let step = match newest {
-        Some(newest) if newest.revision < next => Step::Renumber(newest, next),
-        Some(newest) => Step::Keep(newest),
-        None => Step::Create(next),
+        Some(newest) if newest.revision < next => RevisionStep::Renumber(newest, next),
+        Some(newest) => RevisionStep::Keep(newest),
+        None => RevisionStep::Create(next),
     };
     (step, all)
 }
@@ -196,7 +196,7 @@ fn surplus(
 
 /// Wakes the owners that a changed revision concerns.
 pub(crate) fn on_revision<O: Remembered>(
-    change: &Change<ControllerRevision>,
+    change: &ObjectChange<ControllerRevision>,
     owners: &Cache<O>,
     queue: &WorkQueue<Key>,
 ) {
@@ -241,9 +241,9 @@ mod tests {
     fn planned(all: Vec<Arc<ControllerRevision>>, image: &str) -> (String, Vec<i64>) {
         let (step, old) = plan(all, &data_of(&template(image)));
         let step = match step {
-            Step::Keep(one) => format!("keep {}", one.revision),
-            Step::Renumber(one, to) => format!("{} becomes {to}", one.revision),
-            Step::Create(number) => format!("create {number}"),
+            RevisionStep::Keep(one) => format!("keep {}", one.revision),
+            RevisionStep::Renumber(one, to) => format!("{} becomes {to}", one.revision),
+            RevisionStep::Create(number) => format!("create {number}"),
         };
         (step, old.iter().map(|one| one.revision).collect())
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
-use kijabi_client::{Cache, Change, Key, WorkQueue};
+use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kube::Client;
 use kube::core::{Selector, SelectorExt as _};
 use serde_json::Value;
@@ -46,7 +46,7 @@ pub(crate) fn subscribe<O: PodOwner>(
 }
 
 fn on_pod<O: PodOwner>(
-    change: &Change<Pod>,
+    change: &ObjectChange<Pod>,
     owners: &Cache<O>,
     expectations: &Expectations,
     queue: &WorkQueue<Key>,
@@ -150,7 +150,7 @@ mod tests {
         ] {
             let queue = WorkQueue::new();
             let new = Some(pod("u", extra.clone()));
-            on_pod(&Change { old: None, new }, &sets(), &Expectations::default(), &queue);
+            on_pod(&ObjectChange { old: None, new }, &sets(), &Expectations::default(), &queue);
             assert_eq!(!queue.is_empty(), wakes, "{extra}");
         }
     }
@@ -160,7 +160,7 @@ mod tests {
         let (sets, expectations, queue) = (sets(), Expectations::default(), WorkQueue::new());
         let key = Key::new("default", "web");
         let on = |old: Option<Arc<Pod>>, new: Option<Arc<Pod>>| {
-            on_pod(&Change { old, new }, &sets, &expectations, &queue);
+            on_pod(&ObjectChange { old, new }, &sets, &expectations, &queue);
         };
         let (one, two) = (pod("1", json!({"owner": "rs"})), pod("2", json!({"owner": "rs"})));
         expectations.expect_creations(&key, 2);

@@ -9,6 +9,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
+use kijabi_client::volumes::claim_name;
+use kijabi_client::{Key, resource_claims};
 
 /// The pod's phase, empty if none is reported yet.
 pub(crate) fn phase_of(pod: &Pod) -> &str {
@@ -76,4 +78,24 @@ pub(crate) fn node_of(pod: &Pod) -> &str {
 /// When it was made.
 pub(crate) fn created(pod: &Pod) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|at| at.0)
+}
+
+/// `namespace/name` of each claim that a pod uses.
+pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
+    let Key { namespace, name } = Key::of(pod);
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .filter_map(|volume| claim_name(&name, volume))
+        .map(|claim| Key::new(namespace.clone(), claim).to_string())
+        .collect()
+}
+
+/// The index of pods by `namespace/name` of the claims and templates they use.
+pub(crate) fn resource_claims_of(pod: &Pod) -> Vec<String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let references = resource_claims::claims_of(pod).filter_map(|(entry, name)| {
+        let name = name.get().or(entry.resource_claim_template_name.as_deref())?;
+        Some(format!("{namespace}/{name}"))
+    });
+    references.collect()
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kijabi_client::{Cache, Change, Key, WorkQueue};
+use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 
 use crate::pods::{is_over, is_ready, node_of};
 
@@ -105,7 +105,7 @@ pub(crate) fn wake_on_pods(
     queue: &Arc<WorkQueue<Key>>,
 ) {
     let (services, queue) = (services.clone(), queue.clone());
-    pods.subscribe(move |change: &Change<Pod>| {
+    pods.subscribe(move |change: &ObjectChange<Pod>| {
         let shown = |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| shown(pod));
         if shown(&change.old) == shown(&change.new) {
             return;

@@ -14,7 +14,7 @@ use kijabi_base::clock;
 use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::resource_claims::claims_of;
-use kijabi_client::{Cache, Change, Key};
+use kijabi_client::{Cache, Key, ObjectChange};
 use kube::core::Selector;
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
@@ -77,7 +77,7 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
     Objects { pods, nodes }
 }
 
-fn on_node(shared: &Shared, change: &Change<Node>) {
+fn on_node(shared: &Shared, change: &ObjectChange<Node>) {
     let mut state = shared.state.lock();
     let State { cluster, queue } = &mut *state;
     let name = Key::of(change.latest().as_ref()).name;
@@ -108,7 +108,7 @@ fn profile_of(shared: &Shared, pod: &Pod) -> Option<Arc<Profile>> {
 }
 
 /// Whether a change of a pod without a node may matter to where it fits.
-fn matters(change: &Change<Pod>) -> bool {
+fn matters(change: &ObjectChange<Pod>) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
             old.spec != new.spec
@@ -121,7 +121,7 @@ fn matters(change: &Change<Pod>) -> bool {
 }
 
 /// Whether a placed pod only reported on itself, which most changes are: nothing to do.
-fn is_only_a_report(change: &Change<Pod>) -> bool {
+fn is_only_a_report(change: &ObjectChange<Pod>) -> bool {
     let (Some(old), Some(new)) = (&change.old, &change.new) else { return false };
     let is_placed = new.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     is_placed
@@ -130,7 +130,7 @@ fn is_only_a_report(change: &Change<Pod>) -> bool {
         && is_over(old) == is_over(new)
 }
 
-fn on_pod(shared: &Shared, change: &Change<Pod>) {
+fn on_pod(shared: &Shared, change: &ObjectChange<Pod>) {
     if is_only_a_report(change) {
         return;
     }
@@ -183,7 +183,7 @@ fn notice_removed(State { cluster, queue }: &mut State, gone: &PodInfo) {
 }
 
 /// What the API says of a pod's nominated node, if that is news: our own decisions are ahead of it.
-fn follow_promise(cluster: &mut Cluster, change: &Change<Pod>, info: &Arc<PodInfo>) {
+fn follow_promise(cluster: &mut Cluster, change: &ObjectChange<Pod>, info: &Arc<PodInfo>) {
     let before = change.old.as_ref().and_then(|pod| pod.status.as_ref());
     let before = before.and_then(|status| status.nominated_node_name.as_deref());
     match &info.nominated {
@@ -193,7 +193,7 @@ fn follow_promise(cluster: &mut Cluster, change: &Change<Pod>, info: &Arc<PodInf
     }
 }
 
-fn on_service(shared: &Shared, change: &Change<Service>) {
+fn on_service(shared: &Shared, change: &ObjectChange<Service>) {
     let key = Key::of(change.latest().as_ref());
     let spec = change.new.as_ref().and_then(|service| service.spec.as_ref());
     let selector = spec.and_then(|spec| spec.selector.clone()).filter(|labels| !labels.is_empty());
@@ -206,7 +206,7 @@ fn on_service(shared: &Shared, change: &Change<Service>) {
 
 fn on_owner<K: Resource<DynamicType = ()>>(
     shared: &Shared,
-    change: &Change<K>,
+    change: &ObjectChange<K>,
     selector: fn(&K) -> Option<Selector>,
 ) {
     let key = Key::of(change.latest().as_ref());
@@ -231,7 +231,7 @@ fn of_controller(controller: &ReplicationController) -> Option<Selector> {
     Some(controller.spec.as_ref()?.selector.clone()?.into_iter().collect())
 }
 
-fn on_budget(shared: &Shared, change: &Change<PodDisruptionBudget>) {
+fn on_budget(shared: &Shared, change: &ObjectChange<PodDisruptionBudget>) {
     let key = Key::of(change.latest().as_ref());
     let budgets = &mut shared.state.lock().cluster.budgets;
     match &change.new {
@@ -283,7 +283,7 @@ where
     cache.synced()
 }
 
-fn on_namespace(shared: &Shared, change: &Change<Namespace>) {
+fn on_namespace(shared: &Shared, change: &ObjectChange<Namespace>) {
     let name = Key::of(change.latest().as_ref()).name;
     let mut state = shared.state.lock();
     let labels = change.new.as_ref().map(|one| one.metadata.labels.clone().unwrap_or_default());
@@ -319,7 +319,7 @@ mod tests {
         let mut places = Vec::new();
         for (number, version) in versions.iter().enumerate() {
             let new = (!version.is_null()).then(|| pod(number as u32, version.clone()));
-            on_pod(&shared, &Change { old: old.take(), new: new.clone() });
+            on_pod(&shared, &ObjectChange { old: old.take(), new: new.clone() });
             old = new;
             let state = shared.state.lock();
             places.push(match (state.queue.lengths().0, state.cluster.holds("u")) {
@@ -355,7 +355,7 @@ mod tests {
     fn a_pod_we_assumed_is_not_queued_again_by_a_watch_that_lags() {
         let shared = Shared::default();
         let first = pod(1, json!({}));
-        on_pod(&shared, &Change { old: None, new: Some(first.clone()) });
+        on_pod(&shared, &ObjectChange { old: None, new: Some(first.clone()) });
         let mut state = shared.state.lock();
         let taken = state.queue.pop(clock::now()).unwrap();
         state.cluster.assume(taken, "n");
@@ -363,7 +363,7 @@ mod tests {
         drop(state);
         on_pod(
             &shared,
-            &Change { old: Some(first), new: Some(pod(2, json!({"labels": {"a": "b"}}))) },
+            &ObjectChange { old: Some(first), new: Some(pod(2, json!({"labels": {"a": "b"}}))) },
         );
         let state = shared.state.lock();
         assert_eq!((state.queue.lengths(), state.cluster.holds("u")), ((0, 0, 0), true));
@@ -374,7 +374,7 @@ mod tests {
         for end in [Value::Null, json!({"deleted": "2026-01-01T00:00:00Z"})] {
             let shared = Shared::default();
             let first = pod(1, json!({}));
-            on_pod(&shared, &Change { old: None, new: Some(first.clone()) });
+            on_pod(&shared, &ObjectChange { old: None, new: Some(first.clone()) });
             let other = crate::testing::pod("other", json!({}));
             let mut state = shared.state.lock();
             let taken = state.queue.pop(clock::now()).unwrap();
@@ -387,7 +387,7 @@ mod tests {
             assert_eq!(state.queue.lengths(), (0, 0, 1));
             drop(state);
             let new = (!end.is_null()).then(|| pod(2, end));
-            on_pod(&shared, &Change { old: Some(first), new });
+            on_pod(&shared, &ObjectChange { old: Some(first), new });
             let state = shared.state.lock();
             assert_eq!((state.cluster.promised("u"), state.queue.lengths()), (None, (0, 1, 0)));
             assert!(!state.queue.has("u"), "and nothing more is decided for it");
@@ -403,17 +403,17 @@ mod tests {
             .ok()
         };
         let count = || shared.state.lock().cluster.services.in_namespace("a").count();
-        on_service(&shared, &Change { old: None, new: service(json!({"app": "web"})) });
+        on_service(&shared, &ObjectChange { old: None, new: service(json!({"app": "web"})) });
         assert_eq!(count(), 1);
-        on_service(&shared, &Change { old: None, new: service(json!(null)) });
+        on_service(&shared, &ObjectChange { old: None, new: service(json!(null)) });
         assert_eq!(count(), 0, "a Service without a selector groups nothing");
         let set: Arc<ReplicaSet> = serde_json::from_value(json!({
             "metadata": {"namespace": "a", "name": "r"},
             "spec": {"selector": {"matchLabels": {"app": "web"}}}}))
         .unwrap();
-        on_owner(&shared, &Change { old: None, new: Some(set.clone()) }, of_replica_set);
+        on_owner(&shared, &ObjectChange { old: None, new: Some(set.clone()) }, of_replica_set);
         assert!(shared.state.lock().cluster.owners.get("ReplicaSet", "a", "r").is_some());
-        on_owner(&shared, &Change { old: Some(set), new: None }, of_replica_set);
+        on_owner(&shared, &ObjectChange { old: Some(set), new: None }, of_replica_set);
         assert!(shared.state.lock().cluster.owners.get("ReplicaSet", "a", "r").is_none());
     }
 }

@@ -16,12 +16,13 @@ use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
+use kube::runtime::watcher;
 
-use self::plan::Step;
+use self::plan::TokenSecretStep;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
-pub(crate) const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 /// The longest life that may be asked for: 136 years.
 const LIFE_SECONDS: i64 = 1 << 32;
 /// How soon it is seen that an account is gone.
@@ -37,7 +38,9 @@ struct AccountToken {
 pub(crate) fn start(context: &Context, ca_pem: &str) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    let secrets = caches.account_tokens();
+    let secrets = caches.selected::<Secret>("controllers-accounttokens", |client| {
+        (Api::all(client), watcher::Config::default().fields(&format!("type={SECRET_TYPE}")))
+    });
     secrets.feed(&queue);
     let (client, ca_pem) = (context.client.clone(), ca_pem.to_owned());
     worker::spawn(context, caches, Arc::new(AccountToken { client, ca_pem, secrets }), queue, 1);
@@ -54,14 +57,14 @@ impl Reconcile for AccountToken {
         let account = accounts.get_opt(plan::account_of(&secret)).await?;
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);
         let done = match plan::plan(&secret, account.as_ref(), &self.ca_pem) {
-            Step::Keep => return Ok(Some(LOOK_AGAIN)),
-            Step::Delete => {
+            TokenSecretStep::Keep => return Ok(Some(LOOK_AGAIN)),
+            TokenSecretStep::Delete => {
                 let same =
                     Preconditions { uid: secret.metadata.uid.clone(), resource_version: None };
                 let params = DeleteParams::default().preconditions(same);
                 secrets.delete(&key.name, &params).await.map(drop)
             }
-            Step::Fill(mut filled) => {
+            TokenSecretStep::Fill(mut filled) => {
                 if plan::lacks_token(&filled) {
                     let (name, request) = (plan::account_of(&secret), request(&secret));
                     let params = PostParams::default();

@@ -10,7 +10,7 @@ const TOKEN: &str = "token";
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum TokenSecretStep {
     Keep,
     /// Its account is gone.
     Delete,
@@ -28,14 +28,18 @@ fn annotation<'a>(secret: &'a Secret, name: &str) -> &'a str {
     found.map(String::as_str).unwrap_or_default()
 }
 
-pub(super) fn plan(secret: &Secret, account: Option<&ServiceAccount>, ca_pem: &str) -> Step {
+pub(super) fn plan(
+    secret: &Secret,
+    account: Option<&ServiceAccount>,
+    ca_pem: &str,
+) -> TokenSecretStep {
     if secret.metadata.deletion_timestamp.is_some() {
-        return Step::Keep;
+        return TokenSecretStep::Keep;
     }
     let uid = account.and_then(|account| account.metadata.uid.as_deref()).unwrap_or_default();
     let named = annotation(secret, ACCOUNT_UID);
     if account.is_none() || !named.is_empty() && named != uid {
-        return Step::Delete;
+        return TokenSecretStep::Delete;
     }
     let mut filled = secret.clone();
     filled.metadata.annotations.get_or_insert_default().insert(ACCOUNT_UID.into(), uid.into());
@@ -45,9 +49,9 @@ pub(super) fn plan(secret: &Secret, account: Option<&ServiceAccount>, ca_pem: &s
         data.insert(name.into(), ByteString(text.as_bytes().to_vec()));
     }
     if filled == *secret && !lacks_token(secret) {
-        Step::Keep
+        TokenSecretStep::Keep
     } else {
-        Step::Fill(Box::new(filled))
+        TokenSecretStep::Fill(Box::new(filled))
     }
 }
 
@@ -75,7 +79,9 @@ mod tests {
             "name": "s", "namespace": "g", "annotations": {ACCOUNT: "robot"}}}))
         .unwrap();
         let one = account("u1");
-        let Step::Fill(mut filled) = plan(&secret, Some(&one), "PEM") else { panic!("not filled") };
+        let TokenSecretStep::Fill(mut filled) = plan(&secret, Some(&one), "PEM") else {
+            panic!("not filled")
+        };
         assert!(lacks_token(&filled));
         put_token(
             &mut filled,
@@ -88,8 +94,8 @@ mod tests {
             (&data["ca.crt"].0[..], &data["namespace"].0[..], &data["token"].0[..]),
             (&b"PEM"[..], &b"g"[..], &b"t"[..])
         );
-        assert_eq!(plan(&filled, Some(&one), "PEM"), Step::Keep);
-        assert_eq!(plan(&filled, Some(&account("u2")), "PEM"), Step::Delete);
-        assert_eq!(plan(&secret, None, "PEM"), Step::Delete);
+        assert_eq!(plan(&filled, Some(&one), "PEM"), TokenSecretStep::Keep);
+        assert_eq!(plan(&filled, Some(&account("u2")), "PEM"), TokenSecretStep::Delete);
+        assert_eq!(plan(&secret, None, "PEM"), TokenSecretStep::Delete);
     }
 }

@@ -20,8 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Use;
-use crate::persistentvolume::claims_of;
-use crate::pods::{is_over, node_of};
+use crate::pods::{claims_of, is_over, node_of};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
 

@@ -13,7 +13,9 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use kube::runtime::watcher;
 
+use crate::caches::Inputs;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
@@ -28,12 +30,20 @@ struct BootstrapSigner {
     secrets: Arc<Cache<Secret>>,
 }
 
+/// The ConfigMap that describes the cluster to those who join.
+pub(crate) fn cluster_info(caches: &Inputs<'_>) -> Arc<Cache<ConfigMap>> {
+    caches.selected("controllers-clusterinfo", |client| {
+        let by_name = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
+        (Api::namespaced(client, NAMESPACE), by_name)
+    })
+}
+
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let to = queue.clone();
-    let cluster_info = caches.cluster_info();
+    let cluster_info = cluster_info(&caches);
     cluster_info.subscribe(move |_| to.add(Key::new(NAMESPACE, NAME)));
     let to = queue.clone();
     caches.of::<Secret>().subscribe(move |_| to.add(Key::new(NAMESPACE, NAME)));

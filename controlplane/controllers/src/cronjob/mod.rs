@@ -13,7 +13,7 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kijabi_base::{clock, tasks};
 use kijabi_client::time::now;
-use kijabi_client::{Change, Key, WorkQueue};
+use kijabi_client::{Key, ObjectChange, WorkQueue};
 
 use self::reconcile::CronJobs;
 use crate::owner::controller_of;
@@ -50,7 +50,7 @@ pub(crate) fn start(context: &Context) {
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
-fn on_cron_job(change: &Change<CronJob>, queue: &WorkQueue<Key>) {
+fn on_cron_job(change: &ObjectChange<CronJob>, queue: &WorkQueue<Key>) {
     let latest = change.latest();
     let times = |cron: &Arc<CronJob>| (cron.spec.schedule.clone(), cron.spec.time_zone.clone());
     let is_rescheduled = change

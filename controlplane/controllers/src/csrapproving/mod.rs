@@ -48,7 +48,7 @@ pub(crate) fn start(context: &Context) {
         nodes: caches.of::<Node>(),
         services: caches.of::<Service>(),
         endpoints: caches.of::<Endpoints>(),
-        cluster_info: caches.cluster_info(),
+        cluster_info: bootstrapsigner::cluster_info(&caches),
     });
     worker::spawn(context, caches, controller, queue, 1);
 }

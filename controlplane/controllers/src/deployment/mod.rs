@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
-use kijabi_client::{Change, Key, WorkQueue};
+use kijabi_client::{Key, ObjectChange, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
 
 use self::reconcile::Deployments;
@@ -85,7 +85,7 @@ fn owner_key(set: &ReplicaSet) -> Option<Key> {
 /// The deployments a changed set concerns: its owners before and after, or, if it has none now,
 /// all whose selector matches it.
 fn woken_by_set(
-    change: &Change<ReplicaSet>,
+    change: &ObjectChange<ReplicaSet>,
     deployments: impl Fn() -> Vec<Arc<Deployment>>,
 ) -> Vec<Key> {
     let mut keys: Vec<Key> =
@@ -134,7 +134,7 @@ mod tests {
             (None, set(json!({})), vec!["web"]),
             (None, set(owner("Other", "web")), vec![]),
         ] {
-            let change = Change { old, new };
+            let change = ObjectChange { old, new };
             let all = || vec![deployment("web", "web"), deployment("db", "db")];
             let keys = woken_by_set(&change, all);
             let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();

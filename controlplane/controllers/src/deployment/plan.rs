@@ -15,7 +15,7 @@ use super::{cleanup, rolling, scaling, status};
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum RolloutStep {
     /// Make the set for the present template.
     Create { replicas: i32, annotations: Annotations },
     /// Change a set's size, and what it is scaled for.
@@ -47,13 +47,13 @@ pub(crate) struct Pass {
     pub(crate) deployment: Deployment,
     pub(crate) sets: Sets,
     pub(crate) now: Timestamp,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RolloutStep>,
     /// The status that stands.
     written: DeploymentStatus,
 }
 
 /// The steps to take now, in order. `sets` are those the deployment owns, in any order.
-pub(crate) fn plan(deployment: &Deployment, sets: &[Set], now: Timestamp) -> Vec<Step> {
+pub(crate) fn plan(deployment: &Deployment, sets: &[Set], now: Timestamp) -> Vec<RolloutStep> {
     let mut pass = Pass {
         deployment: deployment.clone(),
         sets: Sets::divide(sets),
@@ -165,7 +165,7 @@ impl Pass {
             revision::newest_annotations(&self.deployment, &newest.annotations, revision, true);
         let seconds = spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
         if annotations != newest.annotations || seconds != newest.min_ready_seconds {
-            self.steps.push(Step::Annotate {
+            self.steps.push(RolloutStep::Annotate {
                 set: newest.name.clone(),
                 version: newest.resource_version.clone(),
                 annotations: annotations.clone(),
@@ -176,7 +176,7 @@ impl Pass {
         if let Some(newest) = &mut self.sets.newest {
             newest.annotations = annotations;
             // The version is no longer known; a scaling in the same pass goes without one.
-            if matches!(self.steps.first(), Some(Step::Annotate { .. })) {
+            if matches!(self.steps.first(), Some(RolloutStep::Annotate { .. })) {
                 newest.resource_version.clear();
             }
         }
@@ -210,7 +210,7 @@ impl Pass {
         let none = Annotations::new();
         let annotations = self.deployment.metadata.annotations.as_ref().unwrap_or(&none);
         if revision::revision_of(annotations) != revision {
-            self.steps.push(Step::SetRevision(revision));
+            self.steps.push(RolloutStep::SetRevision(revision));
         }
     }
 
@@ -219,7 +219,7 @@ impl Pass {
         let revision = revision::next_revision(&self.sets.old);
         let annotations =
             revision::newest_annotations(&self.deployment, &Annotations::new(), revision, false);
-        self.steps.push(Step::Create { replicas, annotations });
+        self.steps.push(RolloutStep::Create { replicas, annotations });
         self.set_revision(revision);
         if status::progress_deadline(&self.deployment).is_some() {
             let message =
@@ -238,7 +238,7 @@ impl Pass {
         if set.replicas == to && annotations == set.annotations {
             return;
         }
-        self.steps.push(Step::Scale {
+        self.steps.push(RolloutStep::Scale {
             set: set.name.clone(),
             version: set.resource_version.clone(),
             from: set.replicas,
@@ -273,8 +273,8 @@ impl Pass {
     fn write(&mut self, status: DeploymentStatus) {
         let look_again = status::look_again(&self.deployment, &status, self.now);
         if self.written != status {
-            self.steps.push(Step::WriteStatus(Box::new(status)));
+            self.steps.push(RolloutStep::WriteStatus(Box::new(status)));
         }
-        self.steps.extend(look_again.map(Step::LookAgain));
+        self.steps.extend(look_again.map(RolloutStep::LookAgain));
     }
 }

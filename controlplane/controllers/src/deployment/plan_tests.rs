@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::plan::{Step, plan};
+use super::plan::{RolloutStep, plan};
 use super::revision::{REVISION, REVISION_HISTORY};
 use super::set::Set;
 use super::status;
@@ -82,7 +82,7 @@ impl World {
         spec.containers[0].image.clone().unwrap()
     }
 
-    fn plan(&mut self) -> Vec<Step> {
+    fn plan(&mut self) -> Vec<RolloutStep> {
         let image = self.image();
         for (of, set) in &mut self.sets {
             set.is_current_template = *of == image;
@@ -95,9 +95,9 @@ impl World {
         &mut self.sets.iter_mut().find(|(_, set)| set.name == name).unwrap().1
     }
 
-    fn do_step(&mut self, step: Step) {
+    fn do_step(&mut self, step: RolloutStep) {
         match step {
-            Step::Create { replicas, annotations } => {
+            RolloutStep::Create { replicas, annotations } => {
                 let image = self.image();
                 // Deterministic names: creating again after a crash finds the name taken.
                 if self.sets.iter().any(|(of, _)| *of == image) {
@@ -118,7 +118,7 @@ impl World {
                 };
                 self.sets.push((image, set));
             }
-            Step::Scale { set, from, to, annotations, .. } => {
+            RolloutStep::Scale { set, from, to, annotations, .. } => {
                 if from != to {
                     self.log.push(format!("scale {} {from}>{to}", set.trim_start_matches("web-")));
                 }
@@ -126,21 +126,21 @@ impl World {
                 set.replicas = to;
                 set.annotations = annotations;
             }
-            Step::Annotate { set, annotations, min_ready_seconds, .. } => {
+            RolloutStep::Annotate { set, annotations, min_ready_seconds, .. } => {
                 let set = self.set_mut(&set);
                 set.annotations = annotations;
                 set.min_ready_seconds = min_ready_seconds;
             }
-            Step::SetRevision(revision) => {
+            RolloutStep::SetRevision(revision) => {
                 let annotations = self.deployment.metadata.annotations.get_or_insert_default();
                 annotations.insert(REVISION.into(), revision.to_string());
             }
-            Step::Delete { set, .. } => {
+            RolloutStep::Delete { set, .. } => {
                 self.log.push(format!("delete {}", set.trim_start_matches("web-")));
                 self.sets.retain(|(_, one)| one.name != set);
             }
-            Step::WriteStatus(status) => self.deployment.status = Some(*status),
-            Step::LookAgain(_) => {}
+            RolloutStep::WriteStatus(status) => self.deployment.status = Some(*status),
+            RolloutStep::LookAgain(_) => {}
         }
         let total: i32 = self.sets.iter().map(|(_, set)| set.replicas).sum();
         self.most = self.most.max(total);
@@ -167,10 +167,10 @@ impl World {
     /// that writes, so that every prefix of every plan is planned anew.
     fn settle(&mut self, crashes: bool) {
         for _ in 0..2_000 {
-            let steps: Vec<Step> = self
+            let steps: Vec<RolloutStep> = self
                 .plan()
                 .into_iter()
-                .filter(|step| !matches!(step, Step::LookAgain(_)))
+                .filter(|step| !matches!(step, RolloutStep::LookAgain(_)))
                 .collect();
             let idle = steps.is_empty();
             let count = if crashes { 1 } else { usize::MAX };
@@ -357,7 +357,7 @@ fn deleting_writes_the_status_and_does_nothing_else() {
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(world.now));
     world.set_image("v2");
     let steps = world.plan();
-    assert!(matches!(steps.as_slice(), [Step::WriteStatus(_)]), "{steps:?}");
+    assert!(matches!(steps.as_slice(), [RolloutStep::WriteStatus(_)]), "{steps:?}");
 }
 
 /// SYNC-1: with a crash after every single step, each story ends the same.

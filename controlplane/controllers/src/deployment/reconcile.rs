@@ -18,7 +18,7 @@ use kube::core::{Selector, SelectorExt as _};
 use kube::{Client, Resource as _};
 use serde_json::json;
 
-use super::plan::{Step, plan};
+use super::plan::{RolloutStep, plan};
 use super::revision::Annotations;
 use super::set::Set;
 use crate::template::{HASH_LABEL, equal_ignoring_hash, hash};
@@ -72,7 +72,7 @@ impl Reconcile for Deployments {
         let mut again = None;
         for step in steps {
             match step {
-                Step::LookAgain(wait) => again = Some(wait),
+                RolloutStep::LookAgain(wait) => again = Some(wait),
                 step => self.carry_out(step, &mut latest).await?,
             }
         }
@@ -93,16 +93,16 @@ impl Deployments {
         self.pods.indexed("owner", uid).iter().filter(|pod| !crate::pods::is_over(pod)).count()
     }
 
-    async fn carry_out(&self, step: Step, latest: &mut Deployment) -> Result<(), Error> {
+    async fn carry_out(&self, step: RolloutStep, latest: &mut Deployment) -> Result<(), Error> {
         let namespace = latest.metadata.namespace.clone().unwrap_or_default();
         let deployment_name = latest.metadata.name.clone().unwrap_or_default();
         let (deployments, sets) = self.api(&namespace);
         let params = PatchParams::default();
         match step {
-            Step::Create { replicas, annotations } => {
+            RolloutStep::Create { replicas, annotations } => {
                 self.create(latest, &sets, replicas, annotations).await?;
             }
-            Step::Scale { set, version, from, to, annotations } => {
+            RolloutStep::Scale { set, version, from, to, annotations } => {
                 let mut patch =
                     json!({"metadata": {"annotations": annotations}, "spec": {"replicas": to}});
                 if !version.is_empty() {
@@ -111,26 +111,26 @@ impl Deployments {
                 sets.patch(&set, &params, &Patch::Merge(patch)).await?;
                 self.note_scaled(latest, &set, from, to);
             }
-            Step::Annotate { set, version, annotations, min_ready_seconds } => {
+            RolloutStep::Annotate { set, version, annotations, min_ready_seconds } => {
                 let patch = json!({
                     "metadata": {"resourceVersion": version, "annotations": annotations},
                     "spec": {"minReadySeconds": min_ready_seconds}});
                 sets.patch(&set, &params, &Patch::Merge(patch)).await?;
             }
-            Step::SetRevision(revision) => {
+            RolloutStep::SetRevision(revision) => {
                 // Through `/status`, so that the annotation does not raise the generation.
                 let annotations = latest.metadata.annotations.get_or_insert_default();
                 annotations.insert(super::revision::REVISION.to_owned(), revision.to_string());
                 let params = PostParams::default();
                 *latest = deployments.replace_status(&deployment_name, &params, latest).await?;
             }
-            Step::Delete { set, uid } => {
+            RolloutStep::Delete { set, uid } => {
                 let same = Preconditions { uid: Some(uid), resource_version: None };
                 let params = DeleteParams::background().preconditions(same);
                 ignore_not_found(sets.delete(&set, &params).await)?;
             }
-            Step::WriteStatus(status) => write_status(&deployments, latest, *status).await?,
-            Step::LookAgain(_) => {}
+            RolloutStep::WriteStatus(status) => write_status(&deployments, latest, *status).await?,
+            RolloutStep::LookAgain(_) => {}
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 
-use self::plan::Step;
+use self::plan::EndpointsWrite;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, worker};
 
@@ -55,13 +55,13 @@ impl Reconcile for EndpointsController {
         let api: Api<Endpoints> = Api::namespaced(self.client.clone(), &key.namespace);
         match plan::plan(service.as_deref(), &pods, present.as_deref()) {
             None => {}
-            Some(Step::Create(endpoints)) => {
+            Some(EndpointsWrite::Create(endpoints)) => {
                 api.create(&PostParams::default(), &endpoints).await?;
             }
-            Some(Step::Replace(endpoints)) => {
+            Some(EndpointsWrite::Replace(endpoints)) => {
                 api.replace(&key.name, &PostParams::default(), &endpoints).await?;
             }
-            Some(Step::Delete) => {
+            Some(EndpointsWrite::Delete) => {
                 ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;
             }
         }

@@ -21,7 +21,7 @@ const ADDRESSES_MAX: usize = 1_000;
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum EndpointsWrite {
     Create(Box<Endpoints>),
     Replace(Box<Endpoints>),
     Delete,
@@ -32,14 +32,14 @@ pub(crate) fn plan(
     service: Option<&Service>,
     pods: &[Arc<Pod>],
     present: Option<&Endpoints>,
-) -> Option<Step> {
+) -> Option<EndpointsWrite> {
     let Some(service) = service else {
         let is_ours = |endpoints: &Endpoints| {
             let labels = endpoints.metadata.labels.as_ref();
             labels.and_then(|labels| labels.get(MANAGED_BY.0)).map(String::as_str)
                 == Some(MANAGED_BY.1)
         };
-        return present.is_some_and(is_ours).then_some(Step::Delete);
+        return present.is_some_and(is_ours).then_some(EndpointsWrite::Delete);
     };
     service::selector_of(service)?;
     let subsets = subsets(service, pods);
@@ -52,14 +52,14 @@ pub(crate) fn plan(
             labels,
             ..ObjectMeta::default()
         };
-        return Some(Step::Create(Box::new(Endpoints { metadata, subsets })));
+        return Some(EndpointsWrite::Create(Box::new(Endpoints { metadata, subsets })));
     };
     let mut wanted = present.clone();
     wanted.metadata.labels = labels;
     wanted.subsets = subsets;
     let mut normal = present.clone();
     normal.subsets = normal.subsets.filter(|subsets| !subsets.is_empty());
-    (wanted != normal).then(|| Step::Replace(Box::new(wanted)))
+    (wanted != normal).then(|| EndpointsWrite::Replace(Box::new(wanted)))
 }
 
 /// Ports in an order, to group by.
@@ -156,8 +156,9 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    fn shape(step: Option<Step>) -> Value {
-        let Some(Step::Create(endpoints) | Step::Replace(endpoints)) = step else {
+    fn shape(step: Option<EndpointsWrite>) -> Value {
+        let Some(EndpointsWrite::Create(endpoints) | EndpointsWrite::Replace(endpoints)) = step
+        else {
             return json!(null);
         };
         let subsets = endpoints.subsets.unwrap_or_default();
@@ -191,7 +192,7 @@ mod tests {
             shape(made.clone()),
             json!([[["172.16.0.2", "172.16.0.3"], ["172.16.0.4"], [8080]]])
         );
-        let Some(Step::Create(made)) = made else { panic!("not made") };
+        let Some(EndpointsWrite::Create(made)) = made else { panic!("not made") };
         assert_eq!(made.metadata.labels.as_ref().unwrap()["team"], "a");
         assert_eq!(
             plan(Some(&service(json!({}))), &pods, Some(&made)),
@@ -203,7 +204,7 @@ mod tests {
             shape(plan(Some(&open), &pods, None)),
             json!([[["172.16.0.2", "172.16.0.3", "172.16.0.4", "172.16.0.5"], [], [8080]]])
         );
-        assert_eq!(plan(None, &[], Some(&made)), Some(Step::Delete));
+        assert_eq!(plan(None, &[], Some(&made)), Some(EndpointsWrite::Delete));
     }
 
     #[test]

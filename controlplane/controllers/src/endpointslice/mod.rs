@@ -15,12 +15,10 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
-use self::plan::Step;
+use self::plan::SliceWrite;
 use crate::expectations::Expectations;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, worker};
-
-pub(crate) use self::plan::service_index;
 
 struct EndpointSlices {
     client: Client,
@@ -104,21 +102,21 @@ impl Reconcile for EndpointSlices {
 }
 
 impl EndpointSlices {
-    async fn carry_out(&self, step: Step, key: &Key) -> Result<(), Error> {
+    async fn carry_out(&self, step: SliceWrite, key: &Key) -> Result<(), Error> {
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
         match step {
-            Step::Create(slice) => {
+            SliceWrite::Create(slice) => {
                 self.expectations.expect_creations(key, 1);
                 if let Err(error) = api.create(&PostParams::default(), &slice).await {
                     self.expectations.created(key);
                     return Err(error.into());
                 }
             }
-            Step::Replace(slice) => {
+            SliceWrite::Replace(slice) => {
                 let name = slice.metadata.name.as_deref().unwrap_or_default();
                 api.replace(name, &PostParams::default(), &slice).await?;
             }
-            Step::Delete { name, uid } => {
+            SliceWrite::Delete { name, uid } => {
                 let same = Preconditions { uid: Some(uid), resource_version: None };
                 let params = DeleteParams::default().preconditions(same);
                 ignore_not_found(api.delete(&name, &params).await)?;

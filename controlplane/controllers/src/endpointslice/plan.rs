@@ -18,13 +18,13 @@ use crate::service;
 /// The label that names a slice's Service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const MANAGED_BY: (&str, &str) =
-    ("endpointslice.kubernetes.io/managed-by", "endpointslice-controller.k8s.io");
+    ("endpointslice.kubernetes.io/managed-by", crate::caches::SLICE_CONTROLLER);
 /// Endpoints in one slice (`--max-endpoints-per-slice`).
 const ENDPOINTS_MAX: usize = 100;
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum SliceWrite {
     Create(Box<EndpointSlice>),
     Replace(Box<EndpointSlice>),
     Delete { name: String, uid: String },
@@ -37,12 +37,6 @@ pub(crate) fn owner_of(slice: &EndpointSlice) -> Option<&str> {
     labels.get(SERVICE_LABEL).filter(|_| is_ours).map(String::as_str)
 }
 
-/// Index values for "by namespace/service".
-pub(crate) fn service_index(slice: &EndpointSlice) -> Vec<String> {
-    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-    owner_of(slice).map(|service| format!("{namespace}/{service}")).into_iter().collect()
-}
-
 /// Ports in an order, to group by: name, port, protocol, application protocol.
 type Ports = Vec<(String, Option<i32>, String, Option<String>)>;
 
@@ -53,7 +47,7 @@ pub(crate) fn plan(
     present: &[Arc<EndpointSlice>],
     zones: &ZoneCpu,
     zone_of: impl Fn(&str) -> Option<String>,
-) -> Vec<Step> {
+) -> Vec<SliceWrite> {
     if service::selector_of(service).is_none() || service.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
@@ -75,9 +69,9 @@ pub(crate) fn plan(
     steps
 }
 
-fn delete(slice: &EndpointSlice) -> Step {
+fn delete(slice: &EndpointSlice) -> SliceWrite {
     let meta = &slice.metadata;
-    Step::Delete {
+    SliceWrite::Delete {
         name: meta.name.clone().unwrap_or_default(),
         uid: meta.uid.clone().unwrap_or_default(),
     }
@@ -168,7 +162,7 @@ fn share_out(
     ports: &Ports,
     mut endpoints: Endpoints,
     slices: &[&Arc<EndpointSlice>],
-    steps: &mut Vec<Step>,
+    steps: &mut Vec<SliceWrite>,
 ) {
     let mut kept: Vec<(&Arc<EndpointSlice>, Vec<Endpoint>)> = slices
         .iter()
@@ -196,14 +190,14 @@ fn share_out(
         has_placeholder |= is_placeholder;
         let wanted = slice_of(service, ports, endpoints, Some(slice));
         if wanted != normal(slice) {
-            steps.push(Step::Replace(Box::new(wanted)));
+            steps.push(SliceWrite::Replace(Box::new(wanted)));
         }
     }
     let mut first = slices.is_empty();
     while first || !new.is_empty() {
         first = false;
         let endpoints = new.drain(..new.len().min(ENDPOINTS_MAX)).collect();
-        steps.push(Step::Create(Box::new(slice_of(service, ports, endpoints, None))));
+        steps.push(SliceWrite::Create(Box::new(slice_of(service, ports, endpoints, None))));
     }
 }
 
@@ -276,20 +270,20 @@ mod tests {
             let steps = plan(&service(), pods, slices, &ZoneCpu::new(), |_| None);
             let Some(step) = steps.into_iter().next() else { return round };
             match step {
-                Step::Create(mut slice) => {
+                SliceWrite::Create(mut slice) => {
                     let name = format!("web-{}", slices.len() + round * 10);
                     slice.metadata.uid = Some(name.clone());
                     slice.metadata.name = Some(name);
                     slices.push(Arc::new(*slice));
                 }
-                Step::Replace(slice) => {
+                SliceWrite::Replace(slice) => {
                     let old = slices
                         .iter_mut()
                         .find(|old| old.metadata.name == slice.metadata.name)
                         .unwrap();
                     *old = Arc::new(*slice);
                 }
-                Step::Delete { name, .. } => {
+                SliceWrite::Delete { name, .. } => {
                     slices.retain(|slice| slice.metadata.name.as_ref() != Some(&name));
                 }
             }
@@ -342,7 +336,7 @@ mod tests {
             let pods = [running(1, extra.clone())];
             let steps =
                 plan(&publishing(publishes), &pods, &[], &ZoneCpu::new(), |_| Some("z".to_owned()));
-            let Some(Step::Create(slice)) = steps.first() else { panic!("not made") };
+            let Some(SliceWrite::Create(slice)) = steps.first() else { panic!("not made") };
             let endpoint = &slice.endpoints.as_ref().unwrap()[0];
             let conditions = endpoint.conditions.clone().unwrap();
             let told = (

@@ -14,12 +14,10 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
-use self::plan::Step;
+use self::plan::MirrorWrite;
 use crate::expectations::Expectations;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
-
-pub(crate) use self::plan::index;
 
 struct Mirror {
     client: Client,
@@ -69,18 +67,18 @@ impl Reconcile for Mirror {
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
         for step in plan::plan(service.as_deref(), endpoints.as_deref(), &present) {
             match step {
-                Step::Create(slice) => {
+                MirrorWrite::Create(slice) => {
                     self.expectations.expect_creations(key, 1);
                     if let Err(error) = api.create(&PostParams::default(), &slice).await {
                         self.expectations.created(key);
                         return Err(error.into());
                     }
                 }
-                Step::Replace(slice) => {
+                MirrorWrite::Replace(slice) => {
                     let name = slice.metadata.name.as_deref().unwrap_or_default();
                     api.replace(name, &PostParams::default(), &slice).await?;
                 }
-                Step::Delete(slice) => {
+                MirrorWrite::Delete(slice) => {
                     let uid = slice.metadata.uid.clone();
                     let same = Preconditions { uid, resource_version: None };
                     let params = DeleteParams::default().preconditions(same);

@@ -15,7 +15,7 @@ use crate::owner;
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const US: &str = "endpointslicemirroring-controller.k8s.io";
+const US: &str = crate::caches::MIRRORING_CONTROLLER;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Endpoints that are a lock say so here.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
@@ -29,7 +29,7 @@ const ADDRESSES_MAX: usize = 1_000;
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum MirrorWrite {
     Create(Box<EndpointSlice>),
     Replace(Box<EndpointSlice>),
     Delete(Arc<EndpointSlice>),
@@ -42,12 +42,6 @@ pub(crate) fn mirrored(slice: &EndpointSlice) -> Option<&str> {
     labels.get(SERVICE_LABEL).filter(|_| is_ours).map(String::as_str)
 }
 
-/// Index values for "by namespace/name of the Endpoints".
-pub(crate) fn index(slice: &EndpointSlice) -> Vec<String> {
-    let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
-    mirrored(slice).map(|name| format!("{namespace}/{name}")).into_iter().collect()
-}
-
 /// The family of addresses and the ports, which name a slice's place.
 type Place = (String, Vec<(String, i32, String, Option<String>)>);
 
@@ -56,7 +50,7 @@ pub(crate) fn plan(
     service: Option<&Service>,
     endpoints: Option<&Endpoints>,
     present: &[Arc<EndpointSlice>],
-) -> Vec<Step> {
+) -> Vec<MirrorWrite> {
     let endpoints = endpoints.filter(|endpoints| is_mirrored(service, endpoints));
     let mut wanted: BTreeMap<Place, Vec<Endpoint>> = BTreeMap::new();
     for subset in endpoints.iter().flat_map(|one| one.subsets.iter().flatten()) {
@@ -70,12 +64,12 @@ pub(crate) fn plan(
         let place = (slice.address_type.clone(), ports_in(slice));
         let copy = wanted.remove(&place).zip(endpoints);
         let Some((addresses, endpoints)) = copy else {
-            steps.push(Step::Delete(slice.clone()));
+            steps.push(MirrorWrite::Delete(slice.clone()));
             continue;
         };
         let copy = slice_of(endpoints, place, addresses, slice.metadata.clone());
         if copy != **slice {
-            steps.push(Step::Replace(Box::new(copy)));
+            steps.push(MirrorWrite::Replace(Box::new(copy)));
         }
     }
     for (place, addresses) in wanted {
@@ -87,7 +81,7 @@ pub(crate) fn plan(
             owner_references: Some(vec![owner::reference_to(endpoints)]),
             ..ObjectMeta::default()
         };
-        steps.push(Step::Create(Box::new(slice_of(endpoints, place, addresses, metadata))));
+        steps.push(MirrorWrite::Create(Box::new(slice_of(endpoints, place, addresses, metadata))));
     }
     steps
 }
@@ -202,9 +196,9 @@ mod tests {
         .unwrap()
     }
 
-    fn made(steps: Vec<Step>) -> Vec<Arc<EndpointSlice>> {
+    fn made(steps: Vec<MirrorWrite>) -> Vec<Arc<EndpointSlice>> {
         let slice = |step| match step {
-            Step::Create(slice) => Arc::new(*slice),
+            MirrorWrite::Create(slice) => Arc::new(*slice),
             other => panic!("{other:?}"),
         };
         steps.into_iter().map(slice).collect()
@@ -225,10 +219,7 @@ mod tests {
         let shown: Vec<_> = slices.iter().map(shown).collect();
         let expected = [("IPv4", Some(80), 1), ("IPv4", Some(5432), 2), ("IPv6", Some(5432), 1)];
         assert_eq!(shown, expected.map(|(family, port, count)| (family.to_owned(), port, count)));
-        assert_eq!(
-            (mirrored(&slices[0]), index(&slices[0])),
-            (Some("db"), vec!["default/db".to_owned()])
-        );
+        assert_eq!(mirrored(&slices[0]), Some("db"));
         assert_eq!(slices[0].metadata.labels.as_ref().unwrap()["team"], "a");
         assert_eq!(slices[0].metadata.annotations, None);
         // Once they are there, nothing is left to do; without the Endpoints they go.
@@ -260,8 +251,8 @@ mod tests {
         let mut slices = made(plan(Some(&service), Some(&of("192.0.2.1", [1, 2])), &[]));
         for _ in 0..3 {
             match plan(Some(&service), Some(&after), &slices).remove(0) {
-                Step::Delete(gone) => slices.retain(|one| *one != gone),
-                Step::Create(new) | Step::Replace(new) => {
+                MirrorWrite::Delete(gone) => slices.retain(|one| *one != gone),
+                MirrorWrite::Create(new) | MirrorWrite::Replace(new) => {
                     slices.retain(|one| one.ports != new.ports);
                     slices.push(new.into());
                 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, RwLock};
 
 use super::graph::Identity;
-use crate::discovery::Kind;
+use crate::discovery::ServedKind;
 
 /// Told the namespace in which a number has changed; an empty one if that may be any.
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
@@ -71,7 +71,7 @@ impl Census {
     }
 
     /// All objects of the kind have been told once.
-    pub(super) fn listed(&self, kind: &Kind) {
+    pub(super) fn listed(&self, kind: &ServedKind) {
         let place = (kind.resource.group.clone(), kind.resource.plural.clone());
         let known = self.numbers.lock().listed.insert(place, kind.resource.kind.clone());
         if known.is_none() {
@@ -113,7 +113,7 @@ mod tests {
             kind: "Boat".into(),
             plural: "boats".into(),
         };
-        census.listed(&Kind { resource, is_namespaced: true, verbs: Vec::new() });
+        census.listed(&ServedKind { resource, is_namespaced: true, verbs: Vec::new() });
         census.add(&boat);
         assert_eq!(census.count("example.com", "boats", "g"), Some(2));
         census.remove(&boat);

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use self::census::Census;
 use self::graph::Graph;
 use self::reconcile::Collector;
-use crate::discovery::Kinds;
+use crate::discovery::ServedKinds;
 use crate::{Context, worker};
 
 /// Objects looked at side by side (`--concurrent-gc-syncs` is 20 there).
@@ -29,7 +29,7 @@ const WORKERS: usize = 10;
 struct Shared {
     client: kube::Client,
     graph: Mutex<Graph>,
-    kinds: RwLock<Kinds>,
+    kinds: RwLock<ServedKinds>,
     queue: Arc<WorkQueue<graph::Work>>,
     held: Held,
     census: Arc<Census>,

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::Shared;
 use super::graph::{Identity, Work};
-use crate::discovery::{Kind, Kinds};
+use crate::discovery::{ServedKind, ServedKinds};
 
 /// How often the kinds are looked at anew.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub(super) fn start(shared: Arc<Shared>, term: Shutdown) {
 async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
     let mut watches: BTreeMap<String, Watch> = BTreeMap::new();
     loop {
-        let wait = match Kinds::discover(&shared.client).await {
+        let wait = match ServedKinds::discover(&shared.client).await {
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
                 adjust(&shared, &term, &shared.kinds.read(), &mut watches);
@@ -67,10 +67,10 @@ async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
 fn adjust(
     shared: &Arc<Shared>,
     term: &Shutdown,
-    kinds: &Kinds,
+    kinds: &ServedKinds,
     watches: &mut BTreeMap<String, Watch>,
 ) {
-    let id = |kind: &Kind| format!("{}/{}", kind.resource.api_version, kind.resource.plural);
+    let id = |kind: &ServedKind| format!("{}/{}", kind.resource.api_version, kind.resource.plural);
     let served: BTreeSet<String> = kinds.collectable().map(id).collect();
     watches.retain(|id, watch| {
         let stays = served.contains(id);
@@ -117,7 +117,7 @@ impl Shared {
         }
     }
 
-    fn upsert(&self, kind: &Kind, meta: &ObjectMeta) -> Option<String> {
+    fn upsert(&self, kind: &ServedKind, meta: &ObjectMeta) -> Option<String> {
         let uid = meta.uid.clone()?;
         let identity = Identity {
             api_version: kind.resource.api_version.clone(),
@@ -155,7 +155,7 @@ impl Shared {
     }
 }
 
-async fn follow(shared: Arc<Shared>, kind: Kind, listed: watch::Sender<bool>) {
+async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<bool>) {
     let api: Api<PartialObjectMeta<DynamicObject>> =
         Api::all_with(shared.client.clone(), &kind.resource);
     let config = watcher::Config::default().page_size(kijabi_client::limits::LIST_PAGE_OBJECTS);

@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
-pub(crate) use self::pool::DEFINITION;
 use self::pool::{IpAddressPool, L2Advertisement};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
@@ -66,7 +65,13 @@ pub(crate) fn start(context: &Context) {
         let queue = queue.clone();
         move || queue.add_after(ALL.to_owned(), GATHER)
     };
-    let definitions = caches.definitions_of_pools();
+    let definitions =
+        caches.selected::<CustomResourceDefinition>("controllers-pool-definition", |client| {
+            (
+                Api::all(client),
+                watcher::Config::default().fields(&format!("metadata.name={}", pool::DEFINITION)),
+            )
+        });
     let look = wake(&queue);
     definitions.subscribe(move |_| look());
     let look = wake(&queue);

@@ -17,7 +17,7 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::core::discovery::verbs;
 
 use self::plan::{Findings, Remaining};
-use crate::discovery::{Kind, Kinds};
+use crate::discovery::{ServedKind, ServedKinds};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 use crate::{Context, limits, worker};
 
@@ -86,9 +86,9 @@ impl Namespaces {
     /// Deletes what is in the namespace; what it found left, and what failed.
     async fn empty(&self, namespace: &str) -> Findings {
         let mut findings = Findings::default();
-        let kinds = Kinds::discover(&self.client).await.unwrap_or_else(|error| {
+        let kinds = ServedKinds::discover(&self.client).await.unwrap_or_else(|error| {
             findings.discovery_error = Some(message_of(&error));
-            Kinds::default()
+            ServedKinds::default()
         });
         if !kinds.stale.is_empty() {
             let stale = kinds.stale.join(", ");
@@ -118,7 +118,11 @@ impl Namespaces {
         findings
     }
 
-    async fn empty_kind(&self, namespace: &str, kind: &Kind) -> kube::Result<Option<Remaining>> {
+    async fn empty_kind(
+        &self,
+        namespace: &str,
+        kind: &ServedKind,
+    ) -> kube::Result<Option<Remaining>> {
         let (resource, all) = (&kind.resource, ListParams::default());
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, resource);
         let found = api.list_metadata(&all).await?.items;

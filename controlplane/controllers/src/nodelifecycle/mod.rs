@@ -23,7 +23,7 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use self::plan::{Heard, Step};
+use self::plan::{Heard, NodeWrite};
 use self::zones::Zones;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
@@ -119,26 +119,26 @@ impl NodeLifecycle {
         self.events.send(Note { about, kind: EventType::Normal, reason, action: "", message });
     }
 
-    async fn carry_out(&self, step: Step, node: &Node) -> Result<(), Error> {
+    async fn carry_out(&self, step: NodeWrite, node: &Node) -> Result<(), Error> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let api: Api<Node> = Api::all(self.client.clone());
         match step {
-            Step::WriteConditions(conditions) => {
+            NodeWrite::WriteConditions(conditions) => {
                 let mut changed = node.clone();
                 changed.status.get_or_insert_default().conditions = Some(conditions);
                 let params = PostParams::default();
                 ignore_not_found(api.replace_status(name, &params, &changed).await)?;
             }
-            Step::NoteNotReady => {
+            NodeWrite::NoteNotReady => {
                 let message = format!("Node {name} status is now: NodeNotReady");
                 self.events.note(node, EventType::Normal, "NodeNotReady", "", message);
             }
-            Step::MarkPodsNotReady => {
+            NodeWrite::MarkPodsNotReady => {
                 for pod in self.pods.indexed("node", name) {
                     self.mark_not_ready(&pod).await?;
                 }
             }
-            Step::WriteTaints(taints) => {
+            NodeWrite::WriteTaints(taints) => {
                 // The whole list, with the version it was read at: taints others set are not lost.
                 let version = node.metadata.resource_version.clone();
                 let patch =

@@ -44,7 +44,7 @@ pub(crate) struct Heard {
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum NodeWrite {
     WriteConditions(Vec<NodeCondition>),
     NoteNotReady,
     MarkPodsNotReady,
@@ -103,7 +103,7 @@ pub(crate) fn plan(
     grace: Duration,
     holds_evictions: bool,
     now: Timestamp,
-) -> Vec<Step> {
+) -> Vec<NodeWrite> {
     let mut steps = Vec::new();
     let mut node = Cow::Borrowed(node);
     let was_ready = is_ready(&node);
@@ -113,19 +113,19 @@ pub(crate) fn plan(
         let status = node.to_mut().status.get_or_insert_default();
         if status.conditions.as_ref() != Some(&conditions) {
             status.conditions = Some(conditions.clone());
-            steps.push(Step::WriteConditions(conditions));
+            steps.push(NodeWrite::WriteConditions(conditions));
         }
     }
     if was_ready && !is_ready(&node) {
-        steps.push(Step::NoteNotReady);
+        steps.push(NodeWrite::NoteNotReady);
     }
     if is_unhealthy(&node) {
-        steps.push(Step::MarkPodsNotReady);
+        steps.push(NodeWrite::MarkPodsNotReady);
     }
     let present = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let wanted = taints(&node, &present, holds_evictions, now);
-    if wanted != present && !matches!(steps.first(), Some(Step::WriteConditions(_))) {
-        steps.push(Step::WriteTaints(wanted));
+    if wanted != present && !matches!(steps.first(), Some(NodeWrite::WriteConditions(_))) {
+        steps.push(NodeWrite::WriteTaints(wanted));
     }
     steps
 }
@@ -229,16 +229,16 @@ mod tests {
         .unwrap()
     }
 
-    fn told(steps: &[Step]) -> Vec<String> {
-        let tell = |step: &Step| match step {
-            Step::WriteConditions(all) => {
+    fn told(steps: &[NodeWrite]) -> Vec<String> {
+        let tell = |step: &NodeWrite| match step {
+            NodeWrite::WriteConditions(all) => {
                 let each: Vec<_> =
                     all.iter().map(|one| format!("{}={}", one.type_, one.status)).collect();
                 format!("conditions {}", each.join(" "))
             }
-            Step::NoteNotReady => "note".to_owned(),
-            Step::MarkPodsNotReady => "pods".to_owned(),
-            Step::WriteTaints(all) => {
+            NodeWrite::NoteNotReady => "note".to_owned(),
+            NodeWrite::MarkPodsNotReady => "pods".to_owned(),
+            NodeWrite::WriteTaints(all) => {
                 let each: Vec<_> = all
                     .iter()
                     .map(|one| {
@@ -270,7 +270,7 @@ mod tests {
         );
         // SYNC-1: what follows is planned from what was written, so a crash in between loses nothing.
         let mut after = ready;
-        if let Step::WriteConditions(conditions) = &steps[0] {
+        if let NodeWrite::WriteConditions(conditions) = &steps[0] {
             after.status.as_mut().unwrap().conditions = Some(conditions.clone());
         }
         assert_eq!(
@@ -342,7 +342,8 @@ mod tests {
     fn a_node_that_flaps_between_two_failures_keeps_its_eviction_deadline() {
         let before = json!([{"key": UNREACHABLE, "effect": NO_EXECUTE, "timeAdded": time(7)}]);
         let mut node = node("False", before, false);
-        let Some(Step::WriteTaints(after)) = plan(&node, seconds(1), GRACE, false, at(99)).pop()
+        let Some(NodeWrite::WriteTaints(after)) =
+            plan(&node, seconds(1), GRACE, false, at(99)).pop()
         else {
             panic!("the taints stay")
         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kijabi_client::volumes::{claim_name, class_of_volume, phase_of, volume_of};
+use kijabi_client::volumes::{class_of_volume, phase_of, volume_of};
 use kijabi_client::{Cache, Key, WorkQueue};
 
 pub(crate) use self::plan::policy_of;
@@ -68,14 +68,4 @@ fn wake_pending(claims: &Cache<PersistentVolumeClaim>, to: &WorkQueue<Key>, clas
     for claim in claims.indexed("pending", class) {
         to.add(Key::of(&*claim));
     }
-}
-
-/// `namespace/name` of each claim that a pod uses.
-pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
-    let Key { namespace, name } = Key::of(pod);
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .filter_map(|volume| claim_name(&name, volume))
-        .map(|claim| Key::new(namespace.clone(), claim).to_string())
-        .collect()
 }

@@ -13,8 +13,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 
-use super::claims_of;
-use crate::pods::node_of;
+use crate::pods::{claims_of, node_of};
 use crate::worker::{Error, Reconcile};
 use crate::{Context, limits, worker};
 

@@ -19,7 +19,7 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum ScaleStep {
     /// Make so many pods.
     Create(usize),
     /// Delete these.
@@ -38,18 +38,18 @@ pub(crate) fn plan(
     owned: &[Arc<Pod>],
     related: &[Arc<Pod>],
     now: Timestamp,
-) -> Option<Step> {
+) -> Option<ScaleStep> {
     if set.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let active: Vec<Arc<Pod>> = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
     let wanted = replicas_of(set).max(0) as usize;
     if active.len() < wanted {
-        return Some(Step::Create((wanted - active.len()).min(limits::BURST_REPLICAS)));
+        return Some(ScaleStep::Create((wanted - active.len()).min(limits::BURST_REPLICAS)));
     }
     if active.len() > wanted {
         let excess = (active.len() - wanted).min(limits::BURST_REPLICAS);
-        return Some(Step::Delete(choose(&active, related, excess, now)));
+        return Some(ScaleStep::Delete(choose(&active, related, excess, now)));
     }
     None
 }
@@ -168,11 +168,11 @@ mod tests {
         pod(uid, json!({"node": "n", "phase": "Running", "ready": since, "labels": labels}))
     }
 
-    fn told(step: Option<Step>) -> String {
+    fn told(step: Option<ScaleStep>) -> String {
         match step {
             None => "nothing".to_owned(),
-            Some(Step::Create(count)) => format!("create {count}"),
-            Some(Step::Delete(pods)) => {
+            Some(ScaleStep::Create(count)) => format!("create {count}"),
+            Some(ScaleStep::Delete(pods)) => {
                 let names: Vec<_> =
                     pods.iter().map(|pod| pod.metadata.uid.clone().unwrap()).collect();
                 format!("delete {}", names.join(" "))
@@ -239,11 +239,11 @@ mod tests {
             let mut made = 0;
             while let Some(step) = plan(&set(wanted, json!({})), &pods, &pods, at(1_000)) {
                 match step {
-                    Step::Create(_) => {
+                    ScaleStep::Create(_) => {
                         made += 1;
                         pods.push(ready(&format!("new{made}"), 1_000));
                     }
-                    Step::Delete(doomed) => {
+                    ScaleStep::Delete(doomed) => {
                         pods.retain(|pod| pod.metadata.uid != doomed[0].metadata.uid);
                     }
                 }

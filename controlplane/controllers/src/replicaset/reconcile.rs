@@ -13,7 +13,7 @@ use kijabi_client::{Cache, Key};
 use kube::api::{Api, PostParams};
 
 use super::Replicated;
-use super::plan::{self, Failure, Step};
+use super::plan::{self, Failure, ScaleStep};
 use crate::owner;
 use crate::pod_control::{PodControl, pod_of};
 use crate::pod_owner::claim_pods;
@@ -74,9 +74,9 @@ impl<O: Replicated> ReplicaSets<O> {
         uids.iter().flat_map(|uid| self.pods.indexed("owner", uid)).collect()
     }
 
-    async fn carry_out(&self, step: Step, owner: &O, set: &ReplicaSet) -> Option<Failure> {
+    async fn carry_out(&self, step: ScaleStep, owner: &O, set: &ReplicaSet) -> Option<Failure> {
         match step {
-            Step::Create(count) => {
+            ScaleStep::Create(count) => {
                 let template = set.spec.as_ref().and_then(|spec| spec.template.clone());
                 let pod = pod_of(owner, template.unwrap_or_default());
                 let next = |_| {
@@ -89,7 +89,9 @@ impl<O: Replicated> ReplicaSets<O> {
                 let made = self.control.create_while(owner, count, next).await;
                 made.err().map(Failure::Create)
             }
-            Step::Delete(pods) => self.control.delete(owner, pods).await.err().map(Failure::Delete),
+            ScaleStep::Delete(pods) => {
+                self.control.delete(owner, pods).await.err().map(Failure::Delete)
+            }
         }
     }
 

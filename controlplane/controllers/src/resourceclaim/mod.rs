@@ -53,16 +53,6 @@ impl Watched for ResourceClaimTemplate {
     const NAME: &'static str = "controllers-resourceclaimtemplates";
 }
 
-/// The index of pods by `namespace/name` of the claims and templates they use.
-pub(crate) fn references_of(pod: &Pod) -> Vec<String> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let references = claims_of(pod).filter_map(|(entry, name)| {
-        let name = name.get().or(entry.resource_claim_template_name.as_deref())?;
-        Some(format!("{namespace}/{name}"))
-    });
-    references.collect()
-}
-
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();

@@ -16,7 +16,7 @@ pub(super) const QUIET: Duration = Duration::from_secs(1);
 
 /// What is to be done.
 #[derive(Debug, PartialEq)]
-pub(super) struct Step {
+pub(super) struct StatusUpdate {
     /// The new status, if it differs.
     pub(super) status: Option<Value>,
     /// When to look again.
@@ -25,7 +25,7 @@ pub(super) struct Step {
 
 /// `counted` has an amount for each limited name that is known, `quiet` is how long the quota has been
 /// as it is.
-pub(super) fn plan(quota: &Quota, counted: &Amounts, quiet: Duration) -> Step {
+pub(super) fn plan(quota: &Quota, counted: &Amounts, quiet: Duration) -> StatusUpdate {
     let mut used = Amounts::new();
     let mut again = None;
     for name in quota.wanted.keys() {
@@ -42,7 +42,7 @@ pub(super) fn plan(quota: &Quota, counted: &Amounts, quiet: Duration) -> Step {
     }
     let same = quota.hard == quota.wanted && quota.used == used;
     let status = || json!({"hard": to_map(&quota.wanted), "used": to_map(&used)});
-    Step { status: (!same).then(status), again }
+    StatusUpdate { status: (!same).then(status), again }
 }
 
 #[cfg(test)]
@@ -64,7 +64,10 @@ mod tests {
         let hard = json!({"pods": "9", "count/boats.example.com": "2"});
         assert_eq!(
             step,
-            Step { status: Some(json!({"hard": hard, "used": {"pods": "3"}})), again: None }
+            StatusUpdate {
+                status: Some(json!({"hard": hard, "used": {"pods": "3"}})),
+                again: None
+            }
         );
     }
 
@@ -81,7 +84,7 @@ mod tests {
         ] {
             let step = plan(&quota, &amounts(&used(counted)), quiet);
             let status = wanted.map(|pods| json!({"hard": hard, "used": used(pods)}));
-            assert_eq!(step, Step { status, again }, "{counted} {quiet:?}");
+            assert_eq!(step, StatusUpdate { status, again }, "{counted} {quiet:?}");
         }
     }
 }

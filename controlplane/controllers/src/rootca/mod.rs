@@ -13,7 +13,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
 
-use self::plan::Step;
+use self::plan::RootCaWrite;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
@@ -52,8 +52,10 @@ impl Reconcile for RootCa {
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &key.name);
         let written = match plan::plan(namespace.as_deref(), present.as_deref(), &self.pem) {
             None => return Ok(None),
-            Some(Step::Create(map)) => api.create(&PostParams::default(), &map).await,
-            Some(Step::Replace(map)) => api.replace(plan::NAME, &PostParams::default(), &map).await,
+            Some(RootCaWrite::Create(map)) => api.create(&PostParams::default(), &map).await,
+            Some(RootCaWrite::Replace(map)) => {
+                api.replace(plan::NAME, &PostParams::default(), &map).await
+            }
         };
         match written {
             Err(error) if !matches!(code_of(&error), 403 | 404 | 409) => Err(error.into()),

@@ -18,7 +18,7 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum RootCaWrite {
     Create(Box<ConfigMap>),
     Replace(Box<ConfigMap>),
 }
@@ -28,7 +28,7 @@ pub(crate) fn plan(
     namespace: Option<&Namespace>,
     present: Option<&ConfigMap>,
     pem: &str,
-) -> Option<Step> {
+) -> Option<RootCaWrite> {
     let namespace = namespace.filter(|namespace| is_active(namespace))?;
     let data = BTreeMap::from([("ca.crt".to_owned(), pem.to_owned())]);
     let described = BTreeMap::from([(DESCRIPTION_KEY.to_owned(), DESCRIPTION.to_owned())]);
@@ -40,12 +40,12 @@ pub(crate) fn plan(
             ..ObjectMeta::default()
         };
         let map = ConfigMap { metadata, data: Some(data), ..ConfigMap::default() };
-        return Some(Step::Create(Box::new(map)));
+        return Some(RootCaWrite::Create(Box::new(map)));
     };
     let mut map = present.clone();
     map.data = Some(data);
     map.metadata.annotations.get_or_insert_default().extend(described);
-    (map != *present).then(|| Step::Replace(Box::new(map)))
+    (map != *present).then(|| RootCaWrite::Replace(Box::new(map)))
 }
 
 #[cfg(test)]
@@ -57,7 +57,7 @@ mod tests {
     fn it_is_made_and_mended() {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"name": "a"}})).unwrap();
-        let Some(Step::Create(made)) = plan(Some(&namespace), None, "PEM") else {
+        let Some(RootCaWrite::Create(made)) = plan(Some(&namespace), None, "PEM") else {
             panic!("not made")
         };
         assert_eq!(made.data.as_ref().unwrap()["ca.crt"], "PEM");
@@ -66,7 +66,8 @@ mod tests {
         let mut spoilt = *made.clone();
         spoilt.data.as_mut().unwrap().insert("other".into(), "x".into());
         spoilt.metadata.annotations.as_mut().unwrap().insert("mine".into(), "y".into());
-        let Some(Step::Replace(mended)) = plan(Some(&namespace), Some(&spoilt), "PEM") else {
+        let Some(RootCaWrite::Replace(mended)) = plan(Some(&namespace), Some(&spoilt), "PEM")
+        else {
             panic!("not mended")
         };
         assert_eq!(mended.data, made.data);

@@ -16,7 +16,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, Preconditions};
 
-use self::plan::Step;
+use self::plan::TokenExpiry;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
@@ -42,9 +42,9 @@ impl Reconcile for TokenCleaner {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(secret) = self.secrets.get(key) else { return Ok(None) };
         match plan::plan(&secret, now()) {
-            Step::Keep => return Ok(None),
-            Step::LookAgain(wait) => return Ok(Some(wait)),
-            Step::Delete => {}
+            TokenExpiry::Keep => return Ok(None),
+            TokenExpiry::LookAgain(wait) => return Ok(Some(wait)),
+            TokenExpiry::Delete => {}
         }
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);
         // A new one of that name, or one that was given more time, stays.

@@ -8,7 +8,7 @@ use kijabi_credentials::TokenSecret;
 
 /// What there is to do about one Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum TokenExpiry {
     /// It never ends.
     Keep,
     /// It ends then.
@@ -17,11 +17,11 @@ pub(super) enum Step {
     Delete,
 }
 
-pub(super) fn plan(secret: &Secret, now: Timestamp) -> Step {
+pub(super) fn plan(secret: &Secret, now: Timestamp) -> TokenExpiry {
     match read(secret).remaining(now) {
-        None => Step::Keep,
-        Some(left) if left.is_zero() => Step::Delete,
-        Some(left) => Step::LookAgain(left.unsigned_abs()),
+        None => TokenExpiry::Keep,
+        Some(left) if left.is_zero() => TokenExpiry::Delete,
+        Some(left) => TokenExpiry::LookAgain(left.unsigned_abs()),
     }
 }
 
@@ -47,12 +47,12 @@ mod tests {
                 k8s_openapi::ByteString(expiration.as_bytes().to_vec())}});
             serde_json::from_value::<Secret>(data).unwrap()
         };
-        let minute = Step::LookAgain(Duration::from_secs(60));
+        let minute = TokenExpiry::LookAgain(Duration::from_secs(60));
         for (expiration, step) in [
-            ("", Step::Keep),
+            ("", TokenExpiry::Keep),
             ("1970-01-01T00:01:00Z", minute),
-            ("1970-01-01T00:00:00Z", Step::Delete),
-            ("later", Step::Delete),
+            ("1970-01-01T00:00:00Z", TokenExpiry::Delete),
+            ("later", TokenExpiry::Delete),
         ] {
             assert_eq!(plan(&secret(expiration), at(0)), step, "{expiration}");
         }
