@@ -275,4 +275,25 @@ mod tests {
         assert_eq!(gone(2, 1), [2, 3]);
         assert_eq!(gone(-1, 2), [1, 3, 4]);
     }
+
+    /// SYNC-1: an update, a rollback and an update, with one old revision kept.
+    #[test]
+    fn a_crash_after_any_write_leaves_the_same_history() {
+        let mut all = vec![revision("a", 1)];
+        for (image, expected) in [("b", [1, 2]), ("a", [2, 3]), ("c", [3, 4])] {
+            for _ in 0..4 {
+                let (step, old) = plan(all.clone(), &data_of(&template(image)));
+                match step {
+                    RevisionStep::Create(number) | RevisionStep::Renumber(_, number) => {
+                        all = [old, vec![revision(image, number)]].concat()
+                    }
+                    RevisionStep::Keep(_) => {
+                        let doomed = surplus(&old, Some(1), |_| false);
+                        all.retain(|one| doomed.first() != Some(one));
+                    }
+                }
+            }
+            assert_eq!(all.iter().map(|one| one.revision).collect::<Vec<_>>(), expected);
+        }
+    }
 }

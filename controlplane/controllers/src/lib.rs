@@ -58,6 +58,7 @@ mod template;
 mod testing;
 mod tokencleaner;
 mod ttl;
+mod ttlafterfinished;
 mod worker;
 
 use std::sync::Arc;
@@ -201,6 +202,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     daemonset::start(&context.account("daemon-set-controller"));
     statefulset::start(&context.account("statefulset-controller"));
     job::start(&context.account("job-controller"));
+    ttlafterfinished::start(&context.account("ttl-after-finished-controller"));
     cronjob::start(&context.account("cronjob-controller"));
     disruption::start(&context.account("disruption-controller"));
     podautoscaler::start(&context.account("horizontal-pod-autoscaler"));

@@ -70,6 +70,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    /// SYNC-1: the token request changes no object, so a crash after it leaves the first state.
     #[test]
     fn a_secret_is_filled_once_and_goes_with_its_account() {
         let account = |uid: &str| -> ServiceAccount {

@@ -83,9 +83,16 @@ impl Graph {
     }
 
     /// The objects that name `uid` as an owner.
-    pub(crate) fn dependents(&self, uid: &str) -> Vec<&Node> {
+    pub(crate) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Node> + use<'_> {
         let uids = self.dependents.get(uid).into_iter().flatten();
-        uids.filter_map(|dependent| self.nodes.get(dependent)).collect()
+        uids.filter_map(|dependent| self.nodes.get(dependent))
+    }
+
+    /// Whether a foreground deletion has to wait for a dependent, known or not listed yet.
+    pub(crate) fn is_blocked(&self, uid: &str) -> bool {
+        let blocks =
+            |one: &OwnerReference| one.uid == uid && one.block_owner_deletion == Some(true);
+        !self.is_complete || self.dependents(uid).any(|node| node.owners.iter().any(blocks))
     }
 
     /// An object came or changed.
@@ -110,21 +117,9 @@ impl Graph {
         if old_owners != node.owners {
             work.extend(old_owners.iter().filter_map(|owner| self.waiting(&owner.uid)));
         }
-        let is_doubtful = node.owners.iter().any(|owner| {
-            (self.is_complete && !self.is_where_it_says(owner, &node.identity))
-                || self.waiting(&owner.uid).is_some()
-        });
-        if is_doubtful && (!node.deleting || node.foreground) {
-            work.push(Work::Look(uid.clone()));
-        }
-        if node.deleting && node.orphan {
-            work.push(Work::Free(uid.clone()));
-        }
-        if node.deleting && node.foreground {
-            work.push(Work::Look(uid.clone()));
-            work.extend(
-                self.dependents(&uid).iter().map(|one| Work::Look(one.identity.uid.clone())),
-            );
+        work.extend(self.work_for(&node));
+        if node.deleting && node.foreground && self.waiting(&uid).is_none() {
+            work.extend(self.dependents(&uid).map(|one| Work::Look(one.identity.uid.clone())));
         }
         self.nodes.insert(uid, node);
         work.dedup();
@@ -139,18 +134,27 @@ impl Graph {
             self.unlink(&owner.uid, uid);
             work.extend(self.waiting(&owner.uid));
         }
-        work.extend(self.dependents(uid).iter().map(|one| Work::Look(one.identity.uid.clone())));
+        work.extend(self.dependents(uid).map(|one| Work::Look(one.identity.uid.clone())));
         work
     }
 
-    /// All kinds have listed: the objects whose owners are not here are worth a look.
+    /// All kinds have listed: objects without their owners, and unfinished deletions, are worth a look.
     pub(crate) fn complete(&mut self) -> Vec<Work> {
         self.is_complete = true;
-        let is_doubtful = |node: &&Node| {
-            node.owners.iter().any(|owner| !self.is_where_it_says(owner, &node.identity))
+        self.nodes.values().flat_map(|node| self.work_for(node)).collect()
+    }
+
+    /// What the state of an object and of its owners calls for.
+    fn work_for(&self, node: &Node) -> impl Iterator<Item = Work> {
+        let is_doubtful = |owner: &OwnerReference| {
+            (self.is_complete && !self.is_where_it_says(owner, &node.identity))
+                || self.waiting(&owner.uid).is_some()
         };
-        let doubtful = self.nodes.values().filter(is_doubtful);
-        doubtful.map(|node| Work::Look(node.identity.uid.clone())).collect()
+        let look =
+            if node.deleting { node.foreground } else { node.owners.iter().any(is_doubtful) };
+        let uid = &node.identity.uid;
+        let free = (node.deleting && node.orphan).then(|| Work::Free(uid.clone()));
+        look.then(|| Work::Look(uid.clone())).into_iter().chain(free)
     }
 
     /// A kind has listed after the start. An owner of that kind that came and went while it was not
@@ -159,7 +163,10 @@ impl Graph {
         if !self.is_complete {
             return Vec::new();
         }
-        let unknown = self.dependents.keys().filter(|owner| !self.nodes.contains_key(*owner));
+        let unknown = self
+            .dependents
+            .keys()
+            .filter(|owner| !self.nodes.contains_key(*owner) || self.waiting(owner).is_some());
         unknown
             .flat_map(|owner| self.dependents(owner))
             .filter(|node| node.owners.iter().any(|owner| owner.kind == kind))
@@ -274,7 +281,12 @@ mod tests {
         put(&mut graph, "owner", &[], json!({}));
         put(&mut graph, "child", &["owner"], json!({}));
         let going = json!({"deletionTimestamp": time(1), "finalizers": [FOREGROUND]});
-        assert_eq!(put(&mut graph, "owner", &[], going), "look at owner, look at child");
+        assert_eq!(put(&mut graph, "owner", &[], going.clone()), "look at owner, look at child");
+        assert_eq!(
+            put(&mut graph, "owner", &[], going),
+            "look at owner",
+            "not all dependents again"
+        );
         assert_eq!(put(&mut graph, "late", &["owner"], json!({})), "look at late");
         assert_eq!(put(&mut graph, "late", &[], json!({})), "look at owner", "let go of");
         assert_eq!(told(&graph.remove("child")), "look at owner");

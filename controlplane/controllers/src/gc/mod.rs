@@ -7,6 +7,8 @@
 mod census;
 mod graph;
 mod plan;
+#[cfg(test)]
+mod plan_tests;
 mod reconcile;
 mod watch;
 

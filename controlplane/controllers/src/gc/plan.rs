@@ -1,11 +1,11 @@
-//! Whether one object is to be deleted, by the state of its owners. Pure.
+//! The collector's next request about one object. Pure.
 //!
-//! Owns: that decision. Must not know: how the states were found. A newcomer's trap: an owner whose
-//! state cannot be told keeps its dependents alive: nothing is deleted on a guess (OWN-1).
+//! An owner whose state cannot be told keeps its dependents alive (OWN-1). Whatever depends on an
+//! object's dependents waits for the graph to be complete: after a restart they may not be listed yet.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use super::graph::{FOREGROUND, ORPHAN, has_finalizer};
+use super::graph::{FOREGROUND, Graph, Identity, ORPHAN, has_finalizer};
 
 /// An owner as it was found by a live read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,34 +28,52 @@ pub(crate) enum Policy {
     Orphan,
 }
 
-/// What to do with the object.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
-    Keep,
-    /// Take the references to these uids off it; it has another owner.
-    Detach(Vec<String>),
+/// One write, valid for the version of the object that it was planned from.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Request {
+    SetOwners(Vec<OwnerReference>),
+    SetFinalizers(Vec<String>),
     Delete(Policy),
 }
 
-/// Decides. `has_dependents`: whether others name the object as an owner.
-pub(crate) fn decide(
-    meta: &ObjectMeta,
-    owners: &[(OwnerReference, Owner)],
-    has_dependents: bool,
-) -> Decision {
-    let with = |state: Owner| owners.iter().filter(move |(_, found)| *found == state);
-    if owners.is_empty() || with(Owner::Unknown).next().is_some() {
-        return Decision::Keep;
+impl Owner {
+    pub(crate) fn of(found: Option<&ObjectMeta>) -> Self {
+        match found {
+            None => Self::Absent,
+            Some(meta) if is_held_by(meta, FOREGROUND) => Self::Waiting,
+            Some(_) => Self::Solid,
+        }
     }
-    let going: Vec<String> = owners
-        .iter()
-        .filter(|(_, found)| matches!(found, Owner::Absent | Owner::Waiting))
-        .map(|(owner, _)| owner.uid.clone())
-        .collect();
-    if with(Owner::Solid).next().is_some() {
-        return if going.is_empty() { Decision::Keep } else { Decision::Detach(going) };
+}
+
+/// `owners` has the state of each owner reference; it is not needed for an object that is being deleted.
+pub(crate) fn plan(meta: &ObjectMeta, owners: &[Owner], graph: &Graph) -> Option<Request> {
+    let uid = meta.uid.as_deref()?;
+    if meta.deletion_timestamp.is_some() {
+        let may_go = has_finalizer(meta, FOREGROUND) && !graph.is_blocked(uid);
+        return may_go.then(|| release(meta, FOREGROUND));
     }
-    let policy = if with(Owner::Waiting).next().is_some() && has_dependents {
+    if owners.contains(&Owner::Unknown) || owners.iter().all(|one| *one == Owner::Solid) {
+        return None;
+    }
+    let references = || meta.owner_references.iter().flatten().cloned();
+    if owners.contains(&Owner::Solid) {
+        let solid = references().zip(owners).filter(|(_, state)| **state == Owner::Solid);
+        return Some(Request::SetOwners(solid.map(|(one, _)| one).collect()));
+    }
+    let is_awaited = owners.contains(&Owner::Waiting);
+    if is_awaited && !graph.is_complete {
+        return None;
+    }
+    // A dependent that already waits may close a cycle, in which all would wait for ever.
+    if is_awaited
+        && references().any(|one| one.block_owner_deletion == Some(true))
+        && graph.dependents(uid).any(|node| node.deleting && node.foreground)
+    {
+        let unblock = |one| OwnerReference { block_owner_deletion: Some(false), ..one };
+        return Some(Request::SetOwners(references().map(unblock).collect()));
+    }
+    Some(Request::Delete(if is_awaited && graph.dependents(uid).next().is_some() {
         // The owner waits for us, so we wait for ours.
         Policy::Foreground
     } else if has_finalizer(meta, ORPHAN) {
@@ -64,48 +82,26 @@ pub(crate) fn decide(
         Policy::Foreground
     } else {
         Policy::Background
-    };
-    Decision::Delete(policy)
+    }))
 }
 
-/// The references left when those to `uids` are taken off.
-pub(crate) fn without(owners: &[OwnerReference], uids: &[String]) -> Vec<OwnerReference> {
-    owners.iter().filter(|owner| !uids.contains(&owner.uid)).cloned().collect()
+/// The dependents to [`detach`] from an owner that orphans them, and the request that then lets it go.
+pub(crate) fn orphaning(owner: &ObjectMeta, graph: &Graph) -> Option<(Vec<Identity>, Request)> {
+    let dependents = graph.dependents(owner.uid.as_deref()?).map(|node| node.identity.clone());
+    (graph.is_complete && is_held_by(owner, ORPHAN))
+        .then(|| (dependents.collect(), release(owner, ORPHAN)))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
+pub(crate) fn detach(dependent: &ObjectMeta, owner: &str) -> Request {
+    let others = dependent.owner_references.iter().flatten().filter(|one| one.uid != owner);
+    Request::SetOwners(others.cloned().collect())
+}
 
-    #[test]
-    fn decisions() {
-        use Owner::{Absent, Solid, Unknown, Waiting};
-        let orphan = json!({"finalizers": [ORPHAN]});
-        let detach =
-            |uids: &[&str]| Decision::Detach(uids.iter().map(|uid| (*uid).to_owned()).collect());
-        for (owners, dependents, finalizers, expected) in [
-            (&[][..], false, json!({}), Decision::Keep),
-            (&[Solid][..], false, json!({}), Decision::Keep),
-            (&[Absent][..], false, json!({}), Decision::Delete(Policy::Background)),
-            (&[Absent][..], false, orphan, Decision::Delete(Policy::Orphan)),
-            (&[Absent, Solid][..], false, json!({}), detach(&["0"])),
-            (&[Waiting, Solid][..], true, json!({}), detach(&["0"])),
-            (&[Waiting][..], true, json!({}), Decision::Delete(Policy::Foreground)),
-            (&[Waiting][..], false, json!({}), Decision::Delete(Policy::Background)),
-            (&[Absent, Unknown][..], false, json!({}), Decision::Keep),
-        ] {
-            let found: Vec<_> = owners
-                .iter()
-                .enumerate()
-                .map(|(number, state)| {
-                    let owner =
-                        OwnerReference { uid: number.to_string(), ..OwnerReference::default() };
-                    (owner, *state)
-                })
-                .collect();
-            let meta = serde_json::from_value(finalizers).unwrap();
-            assert_eq!(decide(&meta, &found, dependents), expected, "{owners:?}");
-        }
-    }
+fn is_held_by(meta: &ObjectMeta, finalizer: &str) -> bool {
+    meta.deletion_timestamp.is_some() && has_finalizer(meta, finalizer)
+}
+
+fn release(meta: &ObjectMeta, finalizer: &str) -> Request {
+    let others = meta.finalizers.iter().flatten().filter(|one| *one != finalizer);
+    Request::SetFinalizers(others.cloned().collect())
 }

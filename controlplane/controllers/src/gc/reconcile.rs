@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Api;
 use kube::api::{
@@ -17,8 +18,9 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Shared;
-use super::graph::{FOREGROUND, Identity, ORPHAN, Work, has_finalizer};
-use super::plan::{Decision, Owner, Policy, decide, without};
+use super::graph::{Identity, Work};
+use super::plan::{Owner, Policy, Request, detach, orphaning, plan};
+use crate::limits;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
 /// The workers' side of the collector.
@@ -88,35 +90,22 @@ impl Collector {
     async fn look(&self, uid: &str) -> Result<(), Error> {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(node) = found else { return Ok(()) };
-        if node.deleting && !node.foreground {
+        if node.deleting && (!node.foreground || self.shared.graph.lock().is_blocked(uid)) {
             return Ok(());
         }
         let Some(meta) = self.read(&node.identity).await? else {
             self.shared.remove(uid);
             return Ok(());
         };
-        if meta.deletion_timestamp.is_some() {
-            if has_finalizer(&meta, FOREGROUND) {
-                self.wait_for_dependents(&node.identity, &meta).await?;
-            }
-            return Ok(());
-        }
         let mut owners = Vec::new();
-        for owner in meta.owner_references.iter().flatten() {
-            owners.push((owner.clone(), self.find(owner, &node.identity).await?));
-        }
-        let has_dependents = !self.shared.graph.lock().dependents(uid).is_empty();
-        match decide(&meta, &owners, has_dependents) {
-            Decision::Keep => {}
-            Decision::Detach(uids) => self.detach(&node.identity, &meta, &uids).await?,
-            Decision::Delete(policy) => {
-                if policy == Policy::Foreground {
-                    self.break_loop(&node.identity, &meta, uid).await?;
-                }
-                self.delete(&node.identity, &meta, policy).await?;
+        if meta.deletion_timestamp.is_none() {
+            for owner in meta.owner_references.iter().flatten() {
+                owners.push(self.find(owner, &node.identity).await?);
             }
         }
-        Ok(())
+        let request = plan(&meta, &owners, &self.shared.graph.lock());
+        let Some(request) = request else { return Ok(()) };
+        self.send(&node.identity, &meta, request).await
     }
 
     /// What became of an owner, by a live read where the reference says it is.
@@ -142,76 +131,11 @@ impl Collector {
             name: owner.name.clone(),
             uid: owner.uid.clone(),
         };
-        Ok(match self.read(&identity).await? {
-            None => {
-                self.absent.lock().insert(place);
-                Owner::Absent
-            }
-            Some(meta) if meta.deletion_timestamp.is_some() && has_finalizer(&meta, FOREGROUND) => {
-                Owner::Waiting
-            }
-            Some(_) => Owner::Solid,
-        })
-    }
-
-    /// An object in foreground deletion goes when no dependent blocks it.
-    async fn wait_for_dependents(
-        &self,
-        identity: &Identity,
-        meta: &ObjectMeta,
-    ) -> Result<(), Error> {
-        let blocking: Vec<Work> = {
-            let graph = self.shared.graph.lock();
-            let dependents = graph.dependents(&identity.uid);
-            let blocks = |owner: &OwnerReference| {
-                owner.uid == identity.uid && owner.block_owner_deletion == Some(true)
-            };
-            dependents
-                .iter()
-                .filter(|node| node.owners.iter().any(blocks))
-                .map(|node| Work::Look(node.identity.uid.clone()))
-                .collect()
-        };
-        if blocking.is_empty() {
-            return self.drop_finalizer(identity, meta, FOREGROUND).await;
+        let found = Owner::of(self.read(&identity).await?.as_ref());
+        if found == Owner::Absent {
+            self.absent.lock().insert(place);
         }
-        self.shared.add(blocking);
-        Ok(())
-    }
-
-    /// Two objects in foreground deletion that own each other would wait for ever.
-    async fn break_loop(
-        &self,
-        identity: &Identity,
-        meta: &ObjectMeta,
-        uid: &str,
-    ) -> Result<(), Error> {
-        let is_looped = {
-            let graph = self.shared.graph.lock();
-            graph.dependents(uid).iter().any(|node| node.deleting && node.foreground)
-        };
-        if !is_looped {
-            return Ok(());
-        }
-        let mut owners = meta.owner_references.clone().unwrap_or_default();
-        for owner in &mut owners {
-            owner.block_owner_deletion = Some(false);
-        }
-        let patch = json!({"metadata": {"uid": identity.uid, "ownerReferences": owners}});
-        self.patch(identity, patch).await
-    }
-
-    async fn detach(
-        &self,
-        identity: &Identity,
-        meta: &ObjectMeta,
-        uids: &[String],
-    ) -> Result<(), Error> {
-        let owners = without(meta.owner_references.as_deref().unwrap_or_default(), uids);
-        let patch = json!({"metadata": {
-            "uid": identity.uid, "resourceVersion": meta.resource_version,
-            "ownerReferences": owners}});
-        self.patch(identity, patch).await
+        Ok(found)
     }
 
     /// Sets the dependents of an object free, then lets it go.
@@ -219,35 +143,32 @@ impl Collector {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };
         let Some(meta) = self.read(&owner.identity).await? else { return Ok(()) };
-        if meta.deletion_timestamp.is_none() || !has_finalizer(&meta, ORPHAN) {
-            return Ok(());
-        }
-        let dependents: Vec<Identity> = {
-            let graph = self.shared.graph.lock();
-            graph.dependents(uid).iter().map(|node| node.identity.clone()).collect()
-        };
-        for dependent in dependents {
-            if let Some(meta) = self.read(&dependent).await? {
-                self.detach(&dependent, &meta, &[uid.to_owned()]).await?;
-            }
-        }
-        self.drop_finalizer(&owner.identity, &meta, ORPHAN).await
+        let planned = orphaning(&meta, &self.shared.graph.lock());
+        let Some((dependents, release)) = planned else { return Ok(()) };
+        let requests = stream::iter(dependents).map(|dependent| async move {
+            let Some(meta) = self.read(&dependent).await? else { return Ok(()) };
+            self.send(&dependent, &meta, detach(&meta, uid)).await
+        });
+        // A conflict does not stop the others: every retry doubles the backoff.
+        let outcomes: Vec<_> =
+            requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT).collect().await;
+        outcomes.into_iter().collect::<Result<(), Error>>()?;
+        self.send(&owner.identity, &meta, release).await
     }
 
-    async fn drop_finalizer(
+    async fn send(
         &self,
         identity: &Identity,
         meta: &ObjectMeta,
-        finalizer: &str,
+        request: Request,
     ) -> Result<(), Error> {
-        let left: Vec<&String> =
-            meta.finalizers.iter().flatten().filter(|one| *one != finalizer).collect();
+        let (field, value) = match request {
+            Request::SetOwners(owners) => ("ownerReferences", json!(owners)),
+            Request::SetFinalizers(left) => ("finalizers", json!(left)),
+            Request::Delete(policy) => return self.delete(identity, meta, policy).await,
+        };
         let patch = json!({"metadata": {
-            "uid": identity.uid, "resourceVersion": meta.resource_version, "finalizers": left}});
-        self.patch(identity, patch).await
-    }
-
-    async fn patch(&self, identity: &Identity, patch: serde_json::Value) -> Result<(), Error> {
+            "uid": identity.uid, "resourceVersion": meta.resource_version, field: value}});
         let api = self.api(identity)?;
         let params = PatchParams::default();
         Ok(ignore_not_found(api.patch(&identity.name, &params, &Patch::Merge(patch)).await)?)

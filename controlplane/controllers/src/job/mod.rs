@@ -14,7 +14,6 @@ mod reconcile;
 mod replace;
 mod retry;
 mod track;
-mod ttl;
 mod verdict;
 
 use std::sync::Arc;
@@ -52,7 +51,6 @@ pub(crate) fn start(context: &Context) {
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
     orphans::start(context);
-    ttl::start(&context.account("ttl-after-finished-controller"));
 }
 
 impl PodOwner for Job {

@@ -13,10 +13,9 @@ use k8s_openapi::api::core::v1::Namespace;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
-use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
-use kube::core::discovery::verbs;
+use kube::api::{Api, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostParams};
 
-use self::plan::{Findings, Remaining};
+use self::plan::{Deletion, Findings, NamespaceWrite, Remaining};
 use crate::discovery::{ServedKind, ServedKinds};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 use crate::{Context, limits, worker};
@@ -61,20 +60,13 @@ impl Reconcile for Namespaces {
             return Ok(None);
         }
         let findings = self.empty(&key.name).await;
-        let is_empty = findings.is_empty();
-        let latest = match plan::conditions(&namespace, &findings, now()) {
-            None => namespace,
-            Some(conditions) => {
-                let mut changed = namespace;
-                changed.status.get_or_insert_default().conditions = Some(conditions);
-                api.replace_status(&key.name, &PostParams::default(), &changed).await?
-            }
-        };
-        if !is_empty {
-            return Ok(Some(AGAIN));
-        }
-        let finalized = plan::finalized(&latest);
         let params = PostParams::default();
+        let mut next = plan::next_write(&namespace, &findings, now());
+        if let Some(NamespaceWrite::Status(changed)) = &next {
+            let written = api.replace_status(&key.name, &params, changed).await?;
+            next = plan::next_write(&written, &findings, now());
+        }
+        let Some(NamespaceWrite::Finalize(finalized)) = next else { return Ok(Some(AGAIN)) };
         ignore_not_found(
             api.replace_subresource("finalize", &key.name, &params, &finalized).await,
         )?;
@@ -94,13 +86,8 @@ impl Namespaces {
             let stale = kinds.stale.join(", ");
             findings.discovery_error = Some(format!("stale GroupVersion discovery: {stale}"));
         }
-        let (pods, others): (Vec<_>, Vec<_>) = kinds
-            .deletable()
-            .filter(|kind| kind.is_namespaced)
-            .partition(|kind| kind.resource.group.is_empty() && kind.resource.plural == "pods");
-        // Pods first and alone: while any runs, what it uses stays.
-        for group in [pods, others] {
-            for batch in group.chunks(KINDS_AT_ONCE) {
+        for phase in plan::phases(kinds.deletable()) {
+            for batch in phase.chunks(KINDS_AT_ONCE) {
                 let work = batch.iter().map(|kind| self.empty_kind(namespace, kind));
                 for outcome in futures::future::join_all(work).await {
                     match outcome {
@@ -111,7 +98,7 @@ impl Namespaces {
                     }
                 }
             }
-            if !findings.errors.is_empty() || !findings.remaining.is_empty() {
+            if !findings.is_phase_done() {
                 break;
             }
         }
@@ -125,20 +112,28 @@ impl Namespaces {
     ) -> kube::Result<Option<Remaining>> {
         let (resource, all) = (&kind.resource, ListParams::default());
         let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, resource);
-        let found = api.list_metadata(&all).await?.items;
-        if found.is_empty() {
-            return Ok(None);
-        }
-        let params = DeleteParams::background();
-        if kind.supports(verbs::DELETE_COLLECTION) {
-            ignore_not_found(api.delete_collection(&params, &all).await)?;
-        } else {
-            for object in found {
-                let name = object.metadata.name.unwrap_or_default();
-                ignore_not_found(api.delete(&name, &params).await)?;
+        let mut left = list(&api).await?;
+        let (deletions, params) = (plan::deletions(kind, &left), DeleteParams::background());
+        for deletion in &deletions {
+            match deletion {
+                Deletion::Collection => {
+                    ignore_not_found(api.delete_collection(&params, &all).await)?
+                }
+                Deletion::Object(name) => ignore_not_found(api.delete(name, &params).await)?,
             }
         }
-        let left = api.list_metadata(&all).await?.into_iter().map(|one| one.metadata);
-        Ok(Remaining::of(&resource.plural, &resource.group, left))
+        if !deletions.is_empty() {
+            left = list(&api).await?;
+        }
+        Ok(Remaining::of(&resource.plural, &resource.group, left.into_iter()))
     }
+}
+
+async fn list(api: &Api<DynamicObject>) -> kube::Result<Vec<ObjectMeta>> {
+    Ok(api
+        .list_metadata(&ListParams::default())
+        .await?
+        .into_iter()
+        .map(|one| one.metadata)
+        .collect())
 }

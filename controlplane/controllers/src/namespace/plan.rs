@@ -1,7 +1,4 @@
-//! What a namespace being emptied says of itself. Pure.
-//!
-//! Owns: the five conditions and their texts. Must not know: the API. A newcomer's trap: a condition
-//! that found nothing wrong is written too, with status False.
+//! How a namespace is emptied: the order of kinds, the deletions, its conditions, and when it goes. Pure.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +6,9 @@ use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::whole_seconds;
 use kube::api::ObjectMeta;
+use kube::core::discovery::verbs;
+
+use crate::discovery::ServedKind;
 
 /// The finalizer that is ours.
 const FINALIZER: &str = "kubernetes";
@@ -28,6 +28,20 @@ pub(crate) struct Findings {
     pub(crate) discovery_error: Option<String>,
     pub(crate) errors: Vec<String>,
     pub(crate) remaining: Vec<Remaining>,
+}
+
+/// A request that deletes content.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    Collection,
+    Object(String),
+}
+
+/// A write of the namespace itself.
+#[derive(Debug)]
+pub(crate) enum NamespaceWrite {
+    Status(Namespace),
+    Finalize(Namespace),
 }
 
 // === impl Remaining ===
@@ -56,7 +70,12 @@ impl Remaining {
 impl Findings {
     /// Whether the namespace can go.
     pub(crate) fn is_empty(&self) -> bool {
-        self.discovery_error.is_none() && self.errors.is_empty() && self.remaining.is_empty()
+        self.discovery_error.is_none() && self.is_phase_done()
+    }
+
+    /// Whether the kinds looked at so far are gone.
+    pub(crate) fn is_phase_done(&self) -> bool {
+        self.errors.is_empty() && self.remaining.is_empty()
     }
 }
 
@@ -67,8 +86,45 @@ pub(crate) fn is_to_empty(namespace: &Namespace) -> bool {
         && finalizers.into_iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 
+/// Pods go first and alone: while any runs, what it uses stays (KEP-5080).
+pub(crate) fn phases<'a>(kinds: impl Iterator<Item = &'a ServedKind>) -> [Vec<&'a ServedKind>; 2] {
+    let (pods, others) = kinds
+        .filter(|kind| kind.is_namespaced)
+        .partition(|kind| kind.resource.group.is_empty() && kind.resource.plural == "pods");
+    [pods, others]
+}
+
+/// The requests that delete `found`. What waits for a finalizer or its grace period needs none.
+pub(crate) fn deletions(kind: &ServedKind, found: &[ObjectMeta]) -> Vec<Deletion> {
+    let waits = |meta: &ObjectMeta| {
+        meta.deletion_timestamp.is_some()
+            && (meta.finalizers.iter().flatten().next().is_some()
+                || meta.deletion_grace_period_seconds > Some(0))
+    };
+    let due = found.iter().filter(|meta| !waits(meta));
+    if kind.supports(verbs::DELETE_COLLECTION) {
+        due.take(1).map(|_| Deletion::Collection).collect()
+    } else {
+        due.filter_map(|meta| meta.name.clone()).map(Deletion::Object).collect()
+    }
+}
+
+/// The next write after a look at the content; none while the namespace has to wait.
+pub(crate) fn next_write(
+    namespace: &Namespace,
+    findings: &Findings,
+    now: Timestamp,
+) -> Option<NamespaceWrite> {
+    let Some(conditions) = conditions(namespace, findings, now) else {
+        return findings.is_empty().then(|| NamespaceWrite::Finalize(finalized(namespace)));
+    };
+    let mut changed = namespace.clone();
+    changed.status.get_or_insert_default().conditions = Some(conditions);
+    Some(NamespaceWrite::Status(changed))
+}
+
 /// The namespace without our finalizer.
-pub(crate) fn finalized(namespace: &Namespace) -> Namespace {
+fn finalized(namespace: &Namespace) -> Namespace {
     let mut namespace = namespace.clone();
     if let Some(finalizers) = namespace.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
         finalizers.retain(|finalizer| finalizer != FINALIZER);
@@ -77,7 +133,7 @@ pub(crate) fn finalized(namespace: &Namespace) -> Namespace {
 }
 
 /// The conditions after a look, or none if they stand as they are.
-pub(crate) fn conditions(
+fn conditions(
     namespace: &Namespace,
     findings: &Findings,
     now: Timestamp,
@@ -244,5 +300,70 @@ mod tests {
         let finalized = finalized(&namespace);
         assert_eq!(finalized.spec.as_ref().unwrap().finalizers.as_ref().unwrap(), &["other"]);
         assert!(!is_to_empty(&finalized));
+    }
+
+    /// A new controller runs up to its first write and names it.
+    fn first_write(
+        namespace: &mut Namespace,
+        kinds: &[ServedKind],
+        content: &mut BTreeMap<&str, Vec<ObjectMeta>>,
+    ) -> Option<String> {
+        if !is_to_empty(namespace) {
+            return None;
+        }
+        let mut findings = Findings::default();
+        for phase in phases(kinds.iter()) {
+            for kind in phase {
+                let plural = kind.resource.plural.as_str();
+                let objects = content.get_mut(plural).unwrap();
+                if let Some(deletion) = deletions(kind, objects).first() {
+                    objects.retain_mut(|meta| {
+                    if matches!(deletion, Deletion::Object(name) if meta.name.as_ref() != Some(name)) { return true; }
+                    meta.deletion_timestamp = Some(whole_seconds(at(2)));
+                    meta.finalizers.is_some()
+                });
+                    return Some(plural.to_owned());
+                }
+                findings.remaining.extend(Remaining::of(plural, "", objects.iter().cloned()));
+            }
+            if !findings.is_phase_done() {
+                break;
+            }
+        }
+        let (name, written) = match next_write(namespace, &findings, at(5))? {
+            NamespaceWrite::Status(written) => ("status", written),
+            NamespaceWrite::Finalize(written) => ("finalize", written),
+        };
+        *namespace = written;
+        Some(name.to_owned())
+    }
+
+    /// SYNC-1.
+    #[test]
+    fn with_a_crash_after_each_write_pods_go_first_and_the_namespace_last() {
+        let kind = |name: &str, verb: &str| ServedKind {
+            resource: kube::api::ApiResource::from_gvk(&kube::api::GroupVersionKind::gvk(
+                "", "v1", name,
+            )),
+            is_namespaced: true,
+            verbs: vec![verb.to_owned()],
+        };
+        let kinds = [kind("Secret", verbs::DELETE), kind("Pod", verbs::DELETE_COLLECTION)];
+        let objects = || {
+            serde_json::from_value(json!([{"name": "a"}, {"name": "b", "finalizers": ["x/y"]}]))
+                .unwrap()
+        };
+        let mut content = BTreeMap::from([("pods", objects()), ("secrets", objects())]);
+        let mut namespace = namespace(json!(["kubernetes"]));
+        for (expected, then_released) in [
+            ("pods status", "pods"),
+            ("secrets secrets status", "secrets"),
+            ("status finalize", "pods"),
+        ] {
+            let writes: Vec<_> =
+                (0..9).map_while(|_| first_write(&mut namespace, &kinds, &mut content)).collect();
+            assert_eq!(writes.join(" "), expected);
+            content.insert(then_released, Vec::new());
+        }
     }
 }

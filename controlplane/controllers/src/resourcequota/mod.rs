@@ -15,14 +15,14 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use kijabi_base::clock::{self, Instant};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
-use kijabi_meta::quantity::{Format, Quantity};
-use kijabi_meta::quota::{Amounts, Charge, Quota, Sort, sum};
+use kijabi_meta::quota::{Charge, Quota, Sort};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 
+use self::plan::Charges;
 use crate::gc::Census;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
@@ -82,9 +82,14 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     };
     let look = limited(&queue);
     pods.subscribe(move |change| {
-        // Only its end and its deletion change what a pod that is there counts for.
-        let state =
-            |pod: &Pod| (crate::pods::is_over(pod), pod.metadata.deletion_timestamp.is_some());
+        // Only its end, its deletion and a resize change what a pod that is there counts for.
+        let state = |pod: &Pod| {
+            (
+                crate::pods::is_over(pod),
+                pod.metadata.deletion_timestamp.is_some(),
+                pod.metadata.generation,
+            )
+        };
         let (old, new) = (change.old.as_deref().map(state), change.new.as_deref().map(state));
         if old != new {
             look(&Key::of(change.latest().as_ref()).namespace);
@@ -122,7 +127,8 @@ impl Reconcile for Controller {
         let charges = self.charges_in(namespace, &quotas).await?;
         let mut again = PERIOD;
         for (object, quota) in &quotas {
-            let counted = self.count(namespace, quota, &charges);
+            let objects = |group: &str, plural: &str| self.census.count(group, plural, namespace);
+            let counted = plan::count(quota, &charges, objects, now());
             let key = Key::of(object.as_ref());
             let since = self.changed.lock().get(&key).copied();
             let quiet = since.map_or(PERIOD, |since| clock::now().duration_since(since));
@@ -139,9 +145,6 @@ impl Reconcile for Controller {
 fn value_of(object: &impl Serialize) -> Value {
     serde_json::to_value(object).unwrap_or_default()
 }
-
-/// Charges by how they are counted; a sort that is not there is not known.
-type Charges = BTreeMap<Sort, Vec<Arc<Charge>>>;
 
 impl Controller {
     async fn charges_in(
@@ -206,34 +209,6 @@ impl Controller {
         let charges = fresh.values().map(|(_, charge)| charge.clone()).collect();
         self.charges.lock().insert(namespace.to_owned(), fresh);
         charges
-    }
-
-    /// What the quota's names amount to, as far as that is known.
-    fn count(&self, namespace: &str, quota: &Quota, charges: &Charges) -> Amounts {
-        let mut counted = Amounts::new();
-        for (sort, charges) in charges {
-            let names = quota.wanted.keys().filter(|name| sort.counts(name));
-            counted.extend(names.map(|name| (name.clone(), Quantity::ZERO)));
-            for charge in charges.iter().filter(|charge| quota.selects(charge)) {
-                counted = sum(&counted, &charge.usage);
-            }
-        }
-        for name in
-            quota.wanted.keys().filter(|name| !counted.contains_key(*name)).collect::<Vec<_>>()
-        {
-            let resource = name.strip_prefix("count/").unwrap_or(name);
-            let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-            if Sort::of(group, plural).counts(name)
-                && let Some(count) = self.census.count(group, plural, namespace)
-            {
-                // Of all but pods, nothing is in any scope.
-                let is_selected = quota.selects(&Charge::of(group, plural, &Value::Null, now()));
-                let count = if is_selected { i64::try_from(count).unwrap_or(i64::MAX) } else { 0 };
-                counted.insert(name.clone(), Quantity::from_units(count, Format::Decimal));
-            }
-        }
-        counted.retain(|name, _| quota.wanted.contains_key(name));
-        counted
     }
 
     /// Writes a status in place of the one that was looked at.

@@ -1,12 +1,16 @@
 //! What the status of a quota should be. Pure.
 //!
-//! Owns: when the usage that was counted is believed. Must not know: how objects are counted. A
+//! Owns: adding up usage, and when the sum is believed. Must not know: the API. A
 //! newcomer's trap: an object is charged a moment before it is stored, so less than what is charged may
 //! only mean that something is on its way; it is believed when the quota has been quiet for a while.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_meta::quota::{Amounts, Quota, to_map};
+use k8s_openapi::jiff::Timestamp;
+use kijabi_meta::quantity::{Format, Quantity};
+use kijabi_meta::quota::{Amounts, Charge, Quota, Sort, sum, to_map};
 use serde_json::{Value, json};
 
 // Differs from Kubernetes: there, what is seen is believed at once, so that a quota can be overrun by what
@@ -21,6 +25,42 @@ pub(super) struct StatusUpdate {
     pub(super) status: Option<Value>,
     /// When to look again.
     pub(super) again: Option<Duration>,
+}
+
+/// Charges by how they are counted; a sort that is not there is not known.
+pub(super) type Charges = BTreeMap<Sort, Vec<Arc<Charge>>>;
+
+/// What the quota's names amount to, as far as that is known.
+/// `objects` counts the objects of a group and plural.
+pub(super) fn count(
+    quota: &Quota,
+    charges: &Charges,
+    objects: impl Fn(&str, &str) -> Option<usize>,
+    now: Timestamp,
+) -> Amounts {
+    let mut counted = Amounts::new();
+    for (sort, charges) in charges {
+        let names = quota.wanted.keys().filter(|name| sort.counts(name));
+        counted.extend(names.map(|name| (name.clone(), Quantity::ZERO)));
+        for charge in charges.iter().filter(|charge| quota.selects(charge)) {
+            counted = sum(&counted, &charge.usage);
+        }
+    }
+    for name in quota.wanted.keys().filter(|name| !counted.contains_key(*name)).collect::<Vec<_>>()
+    {
+        let resource = name.strip_prefix("count/").unwrap_or(name);
+        let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+        if Sort::of(group, plural).counts(name)
+            && let Some(count) = objects(group, plural)
+        {
+            // Of all but pods, nothing is in any scope.
+            let is_selected = quota.selects(&Charge::of(group, plural, &Value::Null, now));
+            let count = if is_selected { i64::try_from(count).unwrap_or(i64::MAX) } else { 0 };
+            counted.insert(name.clone(), Quantity::from_units(count, Format::Decimal));
+        }
+    }
+    counted.retain(|name, _| quota.wanted.contains_key(name));
+    counted
 }
 
 /// `counted` has an amount for each limited name that is known, `quiet` is how long the quota has been
@@ -86,5 +126,29 @@ mod tests {
             let status = wanted.map(|pods| json!({"hard": hard, "used": used(pods)}));
             assert_eq!(step, StatusUpdate { status, again }, "{counted} {quiet:?}");
         }
+    }
+
+    /// SYNC-1: a new controller has not counted all kinds yet and knows no quiet time. It must not
+    /// free quota before it does.
+    #[test]
+    fn with_a_crash_after_each_write_usage_never_falls_below_the_truth() {
+        let pod = |phase: &str| {
+            let pod = json!({"metadata": {}, "spec": {}, "status": {"phase": phase}});
+            Arc::new(Charge::of("", "pods", &pod, Timestamp::UNIX_EPOCH))
+        };
+        let charges = [(Sort::Pod, vec![pod("Running"), pod("Pending"), pod("Failed")])].into();
+        let used =
+            |pods: &str, boats: &str| json!({"pods": pods, "count/boats.example.com": boats});
+        let mut status = json!({"hard": {"pods": "5"}, "used": used("4", "1")});
+        let writes = (0..9).map_while(|_| {
+            let quota = quota(status.clone());
+            let startup = [(None, Duration::ZERO), (Some(2), Duration::ZERO), (Some(2), LONG)];
+            status = startup.into_iter().find_map(|(boats, quiet)| {
+                plan(&quota, &count(&quota, &charges, |_, _| boats, Timestamp::UNIX_EPOCH), quiet)
+                    .status
+            })?;
+            Some(status["used"].clone())
+        });
+        assert_eq!(writes.collect::<Vec<_>>(), [used("4", "1"), used("4", "2"), used("2", "2")]);
     }
 }

@@ -16,7 +16,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use parking_lot::Mutex;
 
-use super::plan::{Fate, plan};
+use super::plan::{Fate, stay};
 use crate::caches::Watched;
 use crate::pods::is_active;
 use crate::worker::{Error, Reconcile};
@@ -74,7 +74,10 @@ impl Reconcile for DeviceTaintEviction {
         let claim = self.claims.get(key).unwrap_or_default();
         let seen = self.first_seen.lock().get(key).copied().unwrap_or_else(now);
         let stays = devices_of(&claim).iter().filter_map(|device| {
-            match plan(&tolerations(device), &self.taints(device), seen, now()) {
+            // For devices, the shortest toleration that matches decides.
+            let mut tolerations = tolerations(device);
+            tolerations.sort_by_key(|one| one.toleration_seconds.unwrap_or(i64::MAX));
+            match stay(&tolerations, &self.taints(device), Timestamp::UNIX_EPOCH, seen, now()) {
                 Fate::Stays => None,
                 Fate::StaysFor(wait) => Some(wait),
                 Fate::Goes => Some(Duration::ZERO),

@@ -13,14 +13,14 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::events::{EventType, Recorder};
-use kijabi_client::time::{now, now_time};
+use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use self::plan::Fate;
+use self::plan::{EvictionStep, Fate};
 use crate::pods::{is_active, node_of};
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
@@ -84,18 +84,13 @@ impl Reconcile for TaintEviction {
             self.first_seen.lock().remove(key);
             return Ok(None);
         };
-        let mut taints = no_execute(&node);
-        // A pod that came after a taint gets its full tolerationSeconds, too.
-        for added in taints.iter_mut().filter_map(|taint| taint.time_added.as_mut()) {
-            added.0 = added.0.max(crate::pods::created(&pod).unwrap_or_default());
-        }
+        let taints = no_execute(&node);
         if taints.is_empty() {
             self.first_seen.lock().remove(key);
             return Ok(None);
         }
         let seen = *self.first_seen.lock().entry(key.clone()).or_insert_with(now);
-        let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.clone());
-        match plan::plan(&tolerations.unwrap_or_default(), &taints, seen, now()) {
+        match plan::plan(&pod, &taints, seen, now()) {
             Fate::Stays => Ok(None),
             Fate::StaysFor(wait) => Ok(Some(wait)),
             Fate::Goes => {
@@ -118,13 +113,20 @@ impl TaintEviction {
 async fn delete(client: &Client, pod: &Pod, reason: &str, manager: &str) -> Result<(), Error> {
     let key = Key::of(pod);
     let api: Api<Pod> = Api::namespaced(client.clone(), &key.namespace);
-    let status = json!({"status": {"conditions": [{
-        "type": "DisruptionTarget", "status": "True", "reason": reason,
-        "message": format!("{manager}: deleting due to NoExecute taint"),
-        "lastTransitionTime": now_time()}]}});
-    let params = PatchParams::default();
-    ignore_not_found(api.patch_status(&key.name, &params, &Patch::Strategic(status)).await)?;
-    let same = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
-    ignore_not_found(api.delete(&key.name, &DeleteParams::default().preconditions(same)).await)?;
+    for step in plan::eviction(pod, reason, manager, now()) {
+        let uid = pod.metadata.uid.clone();
+        match step {
+            EvictionStep::Mark(mark) => {
+                let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [mark]}});
+                let (patch, params) = (Patch::Strategic(patch), PatchParams::default());
+                ignore_not_found(api.patch_status(&key.name, &params, &patch).await)?;
+            }
+            EvictionStep::Delete => {
+                let params = DeleteParams::default()
+                    .preconditions(Preconditions { uid, resource_version: None });
+                ignore_not_found(api.delete(&key.name, &params).await)?;
+            }
+        }
+    }
     Ok(())
 }

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Taint, Toleration};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
-use kijabi_client::time::millis_between;
+use kijabi_client::time::{millis_between, whole_seconds};
 
+use crate::pods::{condition, created, is_active};
 use crate::taints::tolerates;
 
 /// What becomes of the pod.
@@ -23,24 +24,33 @@ pub(crate) enum Fate {
 ///
 /// Differs from Kubernetes: a stay is counted from the taint's `timeAdded`, so that it is not begun
 /// anew when the controller restarts; there it is counted from when the controller saw the taint.
-pub(crate) fn plan(
+pub(crate) fn plan(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Fate {
+    if !is_active(pod) {
+        return Fate::Stays;
+    }
+    let tolerations =
+        pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+    stay(tolerations, taints, created(pod).unwrap_or_default(), seen, now)
+}
+
+/// The same for anything with tolerations that was created at `created`.
+pub(crate) fn stay(
     tolerations: &[Toleration],
     taints: &[Taint],
+    created: Timestamp,
     seen: Timestamp,
     now: Timestamp,
 ) -> Fate {
     let mut shortest: Option<i64> = None;
     for taint in taints {
-        let matching: Vec<&Toleration> =
-            tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
-        if matching.is_empty() {
+        // The first toleration that matches decides.
+        let Some(toleration) = tolerations.iter().find(|one| tolerates(one, taint)) else {
             return Fate::Goes;
-        }
-        let Some(seconds) = matching.iter().filter_map(|one| one.toleration_seconds).min() else {
-            continue;
         };
-        let since = taint.time_added.as_ref().map_or(seen, |at| at.0);
-        let left = seconds.max(0).saturating_mul(1_000) - millis_between(since, now);
+        let Some(seconds) = toleration.toleration_seconds else { continue };
+        // A pod that came after a taint gets its full tolerationSeconds, too.
+        let since = taint.time_added.as_ref().map_or(seen, |at| at.0.max(created));
+        let left = seconds.max(0).saturating_mul(1_000).saturating_sub(millis_between(since, now));
         shortest = Some(shortest.map_or(left, |shortest| shortest.min(left)));
     }
     match shortest {
@@ -48,6 +58,37 @@ pub(crate) fn plan(
         Some(left) if left <= 0 => Fate::Goes,
         Some(left) => Fate::StaysFor(Duration::from_millis(left as u64)),
     }
+}
+
+/// One request of an eviction.
+#[derive(Debug, PartialEq)]
+pub(crate) enum EvictionStep {
+    Mark(Box<PodCondition>),
+    Delete,
+}
+
+/// The pod is marked first, so that a Job's failure policy sees why it ended.
+pub(crate) fn eviction(
+    pod: &Pod,
+    reason: &str,
+    manager: &str,
+    now: Timestamp,
+) -> Vec<EvictionStep> {
+    let mark = PodCondition {
+        type_: "DisruptionTarget".to_owned(),
+        status: "True".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(format!("{manager}: deleting due to NoExecute taint")),
+        last_transition_time: Some(whole_seconds(now)),
+        last_probe_time: None,
+        observed_generation: pod.metadata.generation,
+    };
+    if condition(pod, &mark.type_)
+        .is_some_and(|has| has.status == mark.status && has.reason == mark.reason)
+    {
+        return vec![EvictionStep::Delete];
+    }
+    vec![EvictionStep::Mark(Box::new(mark)), EvictionStep::Delete]
 }
 
 #[cfg(test)]
@@ -79,6 +120,7 @@ mod tests {
             ),
             (json!([five_minutes]), json!([unreachable]), 400, Fate::Goes),
             (json!([five_minutes]), json!([unreachable, other]), 100, Fate::Goes),
+            (json!([for_ever, five_minutes]), json!([unreachable]), 9_999, Fate::Stays),
             (json!([for_ever]), json!([unreachable, other]), 9_999, Fate::Stays),
             (json!([{"key": "other", "value": "y"}]), json!([other]), 100, Fate::Goes),
             (
@@ -89,13 +131,53 @@ mod tests {
             ),
         ] {
             let parse = |value: Value| serde_json::from_value(value).unwrap();
-            let tolerations: Vec<Toleration> = serde_json::from_value(tolerations).unwrap();
+            let pod = tolerating(&tolerations);
             let taints: Vec<Taint> = parse(taints);
             assert_eq!(
-                plan(&tolerations, &taints, at(100), at(second)),
+                plan(&pod, &taints, at(100), at(second)),
                 fate,
                 "{tolerations:?} {taints:?}"
             );
         }
+    }
+
+    fn tolerating(tolerations: &Value) -> Pod {
+        serde_json::from_value(json!({"spec": {"containers": [], "tolerations": tolerations}}))
+            .unwrap()
+    }
+
+    fn taint_since(second: i64) -> [Taint; 1] {
+        serde_json::from_value(
+            json!([{"key": "k", "effect": "NoExecute", "timeAdded": time(second)}]),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn the_longest_toleration_and_a_taint_from_the_future_do_not_overflow() {
+        let pod = tolerating(&json!([{"operator": "Exists", "tolerationSeconds": i64::MAX}]));
+        assert!(matches!(plan(&pod, &taint_since(9), at(0), at(0)), Fate::StaysFor(_)));
+    }
+
+    /// SYNC-1: each second there is a new controller, which gets as far as one request.
+    #[test]
+    fn restarts_neither_prolong_the_stay_nor_skip_the_mark() {
+        let mut pod = tolerating(&json!([{"operator": "Exists", "tolerationSeconds": 30}]));
+        for now in (100..140).map(at) {
+            if plan(&pod, &taint_since(100), now, now) != Fate::Goes {
+                continue;
+            }
+            match eviction(&pod, "Reason", "Manager", now).remove(0) {
+                EvictionStep::Mark(mark) => {
+                    pod.status.get_or_insert_default().conditions = Some(vec![*mark])
+                }
+                EvictionStep::Delete => pod.metadata.deletion_timestamp = Some(whole_seconds(now)),
+            }
+        }
+        assert_eq!(
+            json!(condition(&pod, "DisruptionTarget").unwrap().last_transition_time),
+            time(130)
+        );
+        assert_eq!(json!(pod.metadata.deletion_timestamp), time(131));
     }
 }

@@ -2,17 +2,18 @@
 //!
 //! Owns: `ttlSecondsAfterFinished`. Must not know: pods; the garbage collector takes them.
 
+mod plan;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::jiff::Timestamp;
-use kijabi_client::time::{millis_between, now};
+use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, Preconditions};
 
-use super::end_of;
+use self::plan::left;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
 
@@ -35,16 +36,6 @@ pub(crate) fn start(context: &Context) {
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
-/// Milliseconds a job that is over still has, if it has a limit.
-fn left(job: &Job, now: Timestamp) -> Option<i64> {
-    if job.metadata.deletion_timestamp.is_some() {
-        return None;
-    }
-    let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
-    let ended = end_of(job)?.last_transition_time.as_ref()?.0;
-    Some(i64::from(seconds) * 1_000 - millis_between(ended, now))
-}
-
 impl Reconcile for TtlAfterFinished {
     type Key = Key;
     const NAME: &'static str = "ttl-after-finished";
@@ -64,29 +55,5 @@ impl Reconcile for TtlAfterFinished {
         let params = DeleteParams::foreground().preconditions(same);
         ignore_not_found(api.delete(&key.name, &params).await)?;
         Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{at, time};
-    use serde_json::{Value, json};
-
-    #[test]
-    fn what_is_left() {
-        let job = |ttl: Value, type_: &str| -> Job {
-            serde_json::from_value(json!({"spec": {"template": {}, "ttlSecondsAfterFinished": ttl},
-                "status": {"conditions": [{"type": type_, "status": "True", "lastTransitionTime": time(100)}]}}))
-            .unwrap()
-        };
-        for (ttl, type_, expected) in [
-            (json!(10), "Complete", Some(5_000)),
-            (json!(0), "Failed", Some(-5_000)),
-            (json!(10), "FailureTarget", None),
-            (json!(null), "Complete", None),
-        ] {
-            assert_eq!(left(&job(ttl, type_), at(105)), expected);
-        }
     }
 }
