@@ -117,7 +117,7 @@ fn plan(
         key(one).cmp(&key(other))
     });
     let newest = all.iter().rposition(|one| is_of(one, data)).map(|at| all.remove(at));
-    let next = all.last().map_or(0, |one| one.revision) + 1;
+    let next = all.last().map_or(0, |one| one.revision).saturating_add(1);
     let step = match newest {
         Some(newest) if newest.revision < next => RevisionStep::Renumber(newest, next),
         Some(newest) => RevisionStep::Keep(newest),
@@ -141,7 +141,8 @@ fn is_of(revision: &ControllerRevision, data: &Value) -> bool {
 
 fn new_revision<O: Remembered>(owner: &O, data: &Value, number: i64) -> ControllerRevision {
     let template = owner.template();
-    let hash = template::hash(&template, owner.collisions());
+    // The first status write turns no count into 0, which must not change the name.
+    let hash = template::hash(&template, owner.collisions().filter(|count| *count != 0));
     let name = owner.meta().name.as_deref().unwrap_or_default();
     let mut labels = template.metadata.and_then(|meta| meta.labels).unwrap_or_default();
     labels.insert(O::HASH_LABEL.to_owned(), hash.clone());
@@ -255,6 +256,7 @@ mod tests {
         assert_eq!(planned(all(), "b"), ("keep 2".into(), vec![1]));
         assert_eq!(planned(all(), "c"), ("create 3".into(), vec![1, 2]));
         assert_eq!(planned(all(), "a"), ("1 becomes 3".into(), vec![2]), "a rollback");
+        assert_eq!(planned(vec![revision("a", i64::MAX)], "b").0, format!("create {}", i64::MAX));
         // One that another controller manager wrote, with Go's empty fields.
         let mut other = (*revision("a", 1)).clone();
         other.data.as_mut().unwrap().0["spec"]["template"]["metadata"]["creationTimestamp"] =

@@ -48,7 +48,9 @@ fn prune(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.values_mut().for_each(prune);
-            fields.retain(|_, field| !is_empty(field));
+            // An empty label selector selects everything, an absent one nothing.
+            let is_selector = |key: &str| matches!(key, "labelSelector" | "namespaceSelector");
+            fields.retain(|key, field| !is_empty(field) || (is_selector(key) && field.is_object()));
         }
         Value::Array(items) => items.iter_mut().for_each(prune),
         _ => {}
@@ -114,5 +116,12 @@ mod tests {
         }
         assert_eq!(seen.len(), 500);
         assert_ne!(hash(&web("web:1"), None), hash(&web("web:1"), Some(1)));
+    }
+
+    #[test]
+    fn an_empty_selector_is_not_an_absent_one() {
+        let term =
+            serde_json::json!({"namespaceSelector": {"matchLabels": {}}, "labelSelector": null});
+        assert_eq!(without_empty(term).to_string(), r#"{"namespaceSelector":{}}"#);
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node as ApiNode;
+use k8s_openapi::jiff::Timestamp;
 
 use crate::affinity::Rule;
 use crate::budgets::Budgets;
@@ -112,6 +113,14 @@ impl Cluster {
         }
         self.forget_if_empty(slot);
         true
+    }
+
+    /// Takes note of a placed pod's start time.
+    pub fn set_started(&mut self, uid: &str, at: Timestamp) {
+        let node = self.placements.get(uid).and_then(|one| self.nodes[one.slot].as_mut());
+        if let Some(pod) = node.and_then(|node| node.pods.get_mut(uid)) {
+            Arc::make_mut(pod).started = at;
+        }
     }
 
     /// Takes note that a pod has to go to make room; the watch has the last word.

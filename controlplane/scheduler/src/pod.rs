@@ -95,6 +95,8 @@ pub struct PodInfo {
     pub priority: i32,
     /// When it was created.
     pub created: Timestamp,
+    /// When its node started it; later than any other pod if that has not happened.
+    pub started: Timestamp,
     /// What it asks for.
     pub requests: Resources,
     /// What it counts for in scores.
@@ -154,6 +156,7 @@ impl PodInfo {
             uid: meta.uid.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
             created: meta.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |at| at.0),
+            started: started(pod),
             requests: resources::requests_of(pod),
             scored: resources::scored_requests_of(pod),
             host_ports: host_ports(spec),
@@ -302,6 +305,13 @@ pub fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) 
         None | Some("" | "Equal") => toleration.value.as_deref().unwrap_or_default() == value,
         _ => false,
     }
+}
+
+pub(crate) fn started(pod: &Pod) -> Timestamp {
+    pod.status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref())
+        .map_or(Timestamp::MAX, |at| at.0)
 }
 
 fn is_preempted(pod: &Pod) -> bool {

@@ -164,7 +164,7 @@ fn cost(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<k8s_openapi::jiff
     // So that many of a low negative priority are not cheaper than few.
     let sum = victims.iter().map(|one| i64::from(one.priority) + i64::from(i32::MAX) + 1).sum();
     let top = victims.iter().filter(|one| one.priority == highest);
-    let oldest = top.map(|one| one.created).min().unwrap_or_default();
+    let oldest = top.map(|one| one.started).min().unwrap_or_default();
     (highest, sum, victims.len(), Reverse(oldest))
 }
 
@@ -187,7 +187,7 @@ fn victims_on(
     }
     let outcome = check.imagined(cluster, slot, Some(&node));
     let mut victims: Vec<Arc<PodInfo>> = Vec::new();
-    let importance = |one: &Arc<PodInfo>| (Reverse(one.priority), one.created);
+    let importance = |one: &Arc<PodInfo>| (Reverse(one.priority), one.started);
     lower.sort_by_key(importance);
     let (breaking, others) = cluster.budgets.split(lower);
     let (breakers, mut breaches) = (breaking.len(), 0);
@@ -343,5 +343,18 @@ mod tests {
         world.cluster.place(worth("quiet", "1", 0), "a");
         let web = json!({"labels": {"app": "web"}});
         assert_eq!(preempts(&mut world, web), Ok(("a".to_owned(), vec!["shy".to_owned()])));
+    }
+
+    #[test]
+    fn among_equals_the_pod_that_started_last_goes() {
+        for (first, last) in [("x", "y"), ("y", "x")] {
+            let mut world = World::of(&[node("a")]);
+            for (name, second) in [(first, 1), (last, 2)] {
+                world.cluster.place(worth(name, "1", 0), "a");
+                let at = k8s_openapi::jiff::Timestamp::from_second(second).unwrap();
+                world.cluster.set_started(&format!("uid-{name}"), at);
+            }
+            assert_eq!(preempts(&mut world, json!({})).unwrap().1, [last]);
+        }
     }
 }

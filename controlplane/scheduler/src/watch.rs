@@ -23,7 +23,7 @@ use crate::cluster::Cluster;
 use crate::config::{DEFAULT_NAME, Profile};
 use crate::hints;
 use crate::plugins::dynamic_resources;
-use crate::pod::PodInfo;
+use crate::pod::{PodInfo, started};
 use crate::queue::Event;
 use crate::run::{Shared, State};
 use crate::storage::Storage;
@@ -120,7 +120,7 @@ fn matters(change: &ObjectChange<Pod>) -> bool {
     }
 }
 
-/// Whether a placed pod only reported on itself, which most changes are: nothing to do.
+/// Whether a placed pod only reported on itself, which most changes are.
 fn is_only_a_report(change: &ObjectChange<Pod>) -> bool {
     let (Some(old), Some(new)) = (&change.old, &change.new) else { return false };
     let is_placed = new.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
@@ -131,12 +131,15 @@ fn is_only_a_report(change: &ObjectChange<Pod>) -> bool {
 }
 
 fn on_pod(shared: &Shared, change: &ObjectChange<Pod>) {
+    let pod = change.latest();
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     if is_only_a_report(change) {
+        if change.old.as_deref().map(started) != Some(started(pod)) {
+            shared.state.lock().cluster.set_started(uid, started(pod));
+        }
         return;
     }
     let now = clock::now();
-    let pod = change.latest();
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let gone = change.new.is_none() || is_over(pod);
     let profile = profile_of(shared, pod);
     let info = PodInfo::compile_for(pod, profile.clone().unwrap_or_else(Profile::standard));

@@ -4,10 +4,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from harness import ApiError, conformance, container, eventually, pod
+from harness import ApiError, condition, conformance, container, eventually, pod
 from harness.lifecycle import check_lifecycle
 from harness.workloads import (
     evict,
+    job,
     name_of,
     wait_pods,
     wait_status,
@@ -66,6 +67,14 @@ def test_budget_status(api):
     wait_status(budgets, "web/status", currentHealthy=0, disruptedPods=disrupted)
     budgets.patch("web/status", {"status": {"disruptedPods": None}})
     wait_status(budgets, "web/status", currentHealthy=1, disruptedPods=0)
+
+
+def test_a_relative_budget_needs_an_owner_with_a_scale(api):
+    api.jobs.create(job("web"))
+    wait_pods(api, "web", 1)
+    api.poddisruptionbudgets.create(budget("web", maxUnavailable=1))
+    why = "jobs.batch does not implement the scale subresource"
+    api.poddisruptionbudgets.wait("web", lambda one: condition(one, "DisruptionAllowed")["message"] == why)
 
 
 def amounts(size):

@@ -120,6 +120,10 @@ def test_claims_follow_the_retention_policy(api):
         )
     )
     eventually(lambda: [owners(claim) for claim in claims.list()] == [["db"], ["db"]])
+    assert api.pods.get("db-5")["metadata"]["generateName"] == "db-"
+    deleted = claims.get("data-db-5")["metadata"]["uid"]
+    claims.delete("data-db-5")
+    claims.wait("data-db-5", lambda claim: claim["metadata"]["uid"] != deleted and owners(claim))
     scale(api.statefulsets, "db", 1)
     eventually(lambda: claims.names() == ["data-db-5"])
     api.statefulsets.delete("db")

@@ -238,6 +238,12 @@ mod tests {
             (json!({"suspend": true}), None, "05:10:00", None),
             (json!({"startingDeadlineSeconds": 60}), None, "05:10:00", None),
             (json!({"startingDeadlineSeconds": 900}), None, "05:10:00", Some("05:00:00")),
+            (
+                json!({"schedule": "CRON_TZ=Asia/Kolkata 0 * * * *"}),
+                None,
+                "02:10:00",
+                Some("01:30:00"),
+            ),
             // The clock was set back.
             (json!({}), Some("05:00:00"), "02:00:00", None),
         ] {

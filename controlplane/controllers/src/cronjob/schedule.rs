@@ -39,6 +39,14 @@ pub(crate) struct Fields {
 impl Schedule {
     /// Reads a schedule; none if it is not one.
     pub(crate) fn parse(text: &str, zone: TimeZone) -> Option<Self> {
+        // New CronJobs cannot name their zone this way, but older ones keep it.
+        let (text, zone) = match text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ=")) {
+            Some(rest) => {
+                let (name, rest) = rest.split_once(' ')?;
+                (rest.trim(), TimeZone::get(name).ok()?)
+            }
+            None => (text, zone),
+        };
         if let Some(delay) = text.strip_prefix("@every ") {
             return Some(Self::Every(duration(delay)?.as_secs().max(1).try_into().ok()?));
         }

@@ -104,7 +104,18 @@ impl Scales {
             owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
         let kind = GroupVersionKind::gvk(group, version, &owner.kind);
         let resource = match kube::discovery::pinned_kind(&self.client, &kind).await {
-            Ok((resource, _)) => resource,
+            Ok((resource, served))
+                if served.subresources.iter().any(|(one, _)| one.plural == "scale") =>
+            {
+                resource
+            }
+            Ok((resource, _)) => {
+                let name = format!("{}.{group}", resource.plural);
+                let name = name.trim_end_matches('.');
+                return Err(Error::NotYet(format!(
+                    "{name} does not implement the scale subresource"
+                )));
+            }
             Err(kube::Error::Discovery(_)) => return Ok(None),
             Err(error) if code_of(&error) == 404 => return Ok(None),
             Err(error) => return Err(error.into()),

@@ -57,11 +57,12 @@ impl Reconcile for Stale {
             return Ok(Some(Duration::from_millis(left as u64)));
         }
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let condition =
-            json!({"type": TARGET, "status": "False", "lastTransitionTime": now_time()});
-        let patch = Patch::Strategic(
-            json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}}),
-        );
+        let condition = json!({"type": TARGET, "status": "False", "reason": null, "message": null,
+            "lastTransitionTime": now_time()});
+        // The version protects the mark of a disruption that has just begun.
+        let metadata = json!({"resourceVersion": pod.metadata.resource_version});
+        let patch =
+            Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));
         ignore_not_found(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
         Ok(None)
     }

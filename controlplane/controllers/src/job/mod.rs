@@ -41,6 +41,7 @@ pub(crate) fn start(context: &Context) {
     let controller = Arc::new(Jobs {
         cache: caches.of::<Job>(),
         pods: caches.of::<Pod>(),
+        backoffs: Default::default(),
         control: PodControl {
             client: context.client.clone(),
             expectations,

@@ -4,6 +4,7 @@
 //! decision is written to the status before anything is done about it, and a pod is written down as
 //! ended before its finalizer goes; so no crash can make a Job forget or count twice.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ use super::condition::{self, COMPLETE, FAILED, FAILURE_TARGET, SUCCESS, SUSPENDE
 use super::count::Count;
 use super::failure::{Failure, judge};
 use super::indexes::Indexes;
-use super::pod::Place;
+use super::pod::{Place, has_finalizer};
+use super::retry::Backoff;
 use super::verdict::{self, Verdict};
-use super::{replace, retry, track};
+use super::{replace, track};
 use crate::limits;
 
 /// What is done with pods, after the status is written.
@@ -31,7 +33,7 @@ pub(crate) enum Action {
     Create(Vec<Option<Place>>),
     /// There are too many: delete these, which do not count as failed.
     Remove(Vec<Arc<Pod>>),
-    /// The job is over: delete these, and count them when that is seen.
+    /// The job is over: delete these, which are counted already.
     End(Vec<Arc<Pod>>),
 }
 
@@ -58,16 +60,24 @@ pub(crate) struct Pass<'a> {
     pub(crate) pods: &'a [Arc<Pod>],
     pub(crate) now: Timestamp,
     pub(crate) count: Count,
+    backoff: &'a Backoff,
     pub(crate) steps: Steps,
 }
 
 /// The steps to take now. `has_seen_all`: whether what was done before is in `pods`.
-pub(crate) fn plan(job: &Job, pods: &[Arc<Pod>], has_seen_all: bool, now: Timestamp) -> Steps {
+pub(crate) fn plan(
+    job: &Job,
+    pods: &[Arc<Pod>],
+    backoff: &mut Backoff,
+    has_seen_all: bool,
+    now: Timestamp,
+) -> Steps {
     let status = job.status.clone().unwrap_or_default();
     let spec = job.spec.clone().unwrap_or_default();
     let mut steps = Steps { status, ..Steps::default() };
     let count = Count::take(&spec, &mut steps.status, pods);
-    let mut pass = Pass { job, spec, pods, now, count, steps };
+    backoff.observe(pods, &spec);
+    let mut pass = Pass { job, spec, pods, now, count, backoff, steps };
     if pass.steps.status.start_time.is_none() && !pass.is_suspended() {
         pass.steps.status.start_time = Some(whole_seconds(now));
     }
@@ -78,15 +88,19 @@ pub(crate) fn plan(job: &Job, pods: &[Arc<Pod>], has_seen_all: bool, now: Timest
     if let Some(verdict) = &verdict {
         pass.note_verdict(verdict);
         if !pass.count.active.is_empty() {
-            let mut active = pass.count.active.clone();
-            active.truncate(limits::BURST_REPLICAS);
-            pass.steps.action = if has_seen_all { Action::End(active) } else { Action::Nothing };
-            // What ends now is counted when that is seen.
-            track::count_ended(&mut pass, Some(verdict), false);
+            // Counted before they are deleted: a pod that exits with 0 on SIGTERM has not succeeded.
+            track::count_ended(&mut pass, Some(verdict));
+            let released: BTreeSet<_> = pass.steps.release.iter().map(Arc::as_ptr).collect();
+            let is_counted =
+                |pod: &&Arc<Pod>| !has_finalizer(pod) || released.contains(&Arc::as_ptr(pod));
+            let counted = pass.count.active.iter().filter(is_counted).take(limits::BURST_REPLICAS);
+            if has_seen_all {
+                pass.steps.action = Action::End(counted.cloned().collect());
+            }
             return pass.finish();
         }
     }
-    let is_settled = track::count_ended(&mut pass, verdict.as_ref(), verdict.is_some());
+    let is_settled = track::count_ended(&mut pass, verdict.as_ref());
     if let Some(verdict) = &verdict
         && is_settled
         && has_seen_all
@@ -140,7 +154,8 @@ impl Pass<'_> {
         let status = &mut self.steps.status;
         condition::set(status, type_, true, &verdict.reason, &verdict.message, self.now);
         let told = if verdict.is_success {
-            status.completion_time = Some(whole_seconds(self.now));
+            // Not before the start, even if the clock was set back.
+            status.completion_time = Some(whole_seconds(self.now)).max(status.start_time.clone());
             Told(EventType::Normal, "Completed", "Job completed".to_owned())
         } else {
             Told(EventType::Warning, verdict::known(&verdict.reason), verdict.message.clone())
@@ -204,7 +219,7 @@ impl Pass<'_> {
         }
         let missing = (missing as usize).min(limits::BURST_REPLICAS);
         if self.spec.backoff_limit_per_index.is_none() {
-            let wait = retry::wait(self.pods, &self.spec, self.now);
+            let wait = self.backoff.wait(self.now);
             if wait > 0 {
                 self.look_again_in(wait);
                 return Action::Nothing;

@@ -63,7 +63,7 @@ impl World {
 
     /// One pass that ends after its first request. Whether there was one.
     fn pass(&mut self) -> bool {
-        let steps = plan(&self.job, &self.pods, true, at(self.second));
+        let steps = plan(&self.job, &self.pods, &mut Backoff::default(), true, at(self.second));
         if self.job.status.as_ref() != Some(&steps.status) {
             self.told.extend(steps.told.iter().map(|told| told.1));
             self.job.status = Some(steps.status);
@@ -204,7 +204,7 @@ fn the_deadline_begins_anew_when_a_job_is_resumed() {
         assert_eq!(world.status().start_time.is_none(), suspend);
     }
     world.job.spec.as_mut().unwrap().suspend = Some(false);
-    let steps = plan(&world.job, &[], true, crate::testing::at(1_000_000));
+    let steps = plan(&world.job, &[], &mut Backoff::default(), true, crate::testing::at(1_000_000));
     assert_eq!(steps.status.conditions.unwrap().len(), 1, "it is not over");
     assert!(matches!(steps.action, Action::Create(_)));
 }
@@ -221,7 +221,7 @@ fn without_completions_one_success_is_enough() {
 fn a_huge_job_is_done_in_parts() {
     let spec = json!({"completions": 100_000, "parallelism": 100_000, "completionMode": "Indexed"});
     let mut world = World::new(spec, |_, _| "Succeeded");
-    let steps = plan(&world.job, &[], true, at(100));
+    let steps = plan(&world.job, &[], &mut Backoff::default(), true, at(100));
     let Action::Create(places) = steps.action else { panic!("{:?}", steps.action) };
     assert_eq!(places.len(), limits::BURST_REPLICAS);
     for place in
@@ -229,6 +229,31 @@ fn a_huge_job_is_done_in_parts() {
     {
         world.create(place);
     }
-    let steps = plan(&world.job, &world.pods, true, at(100));
+    let steps = plan(&world.job, &world.pods, &mut Backoff::default(), true, at(100));
     assert_eq!(steps.release.len(), limits::JOB_PODS_COUNTED);
+}
+
+#[test]
+fn deleted_pods_delay_their_replacement_but_suspended_ones_do_not() {
+    let (mut world, mut backoff) = (World::new(json!({}), |_, _| "Running"), Backoff::default());
+    for (is_released_first, wait) in [(true, None), (false, Some(10)), (false, Some(20))] {
+        world.create(None);
+        world.delete(&world.pods[0].clone());
+        if is_released_first {
+            Arc::make_mut(&mut world.pods[0]).metadata.finalizers = None;
+        }
+        for pods in [std::mem::take(&mut world.pods), Vec::new()] {
+            let steps = plan(&world.job, &pods, &mut backoff, true, at(world.second));
+            assert_eq!(steps.look_again, wait.map(Duration::from_secs));
+        }
+    }
+}
+
+#[test]
+fn a_pod_that_a_deadline_ends_has_failed_even_if_it_exits_with_zero() {
+    let mut world = World::new(json!({"activeDeadlineSeconds": 30}), |_, _| "Running");
+    while world.pass() && world.conditions().is_empty() {}
+    world.change("pod-1", |pod| pod.status.as_mut().unwrap().phase = Some("Succeeded".into()));
+    let status = world.run().status();
+    assert_eq!((status.succeeded, status.failed), (None, Some(1)));
 }

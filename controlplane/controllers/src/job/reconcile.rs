@@ -3,6 +3,7 @@
 //! Owns: the order: the status first, then finalizers, then pods. Must not know: when a Job is over. The
 //! status is written with the version that was read, so a cache that is behind counts nothing twice.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams, PostParams};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::plan::{Action, Told, plan};
 use super::pod::{FINALIZER, new_pod};
+use super::retry::Backoff;
 use super::{end_of, is_foreign};
 use crate::limits;
 use crate::pod_control::PodControl;
@@ -28,6 +31,8 @@ pub(crate) struct Jobs {
     pub(crate) cache: Arc<Cache<Job>>,
     pub(crate) pods: Arc<Cache<Pod>>,
     pub(crate) control: PodControl,
+    /// With the uid of the Job.
+    pub(crate) backoffs: Mutex<BTreeMap<Key, (Option<String>, Backoff)>>,
 }
 
 impl Reconcile for Jobs {
@@ -37,6 +42,7 @@ impl Reconcile for Jobs {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(job) = self.cache.get(key) else {
             self.control.forget(key);
+            self.backoffs.lock().remove(key);
             return Ok(None);
         };
         if is_foreign(&job) || end_of(&job).is_some() {
@@ -46,7 +52,10 @@ impl Reconcile for Jobs {
         let pause = self.control.pause(&*job, usize::MAX);
         let client = &self.control.client;
         let pods = claim_pods(client, &*job, &self.pods, |_| true).await?;
-        let steps = plan(&job, &pods, pause.is_none(), now());
+        let known = self.backoffs.lock().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
+        let (_, mut backoff) = known.unwrap_or_default();
+        let steps = plan(&job, &pods, &mut backoff, pause.is_none(), now());
+        self.backoffs.lock().insert(key.clone(), (job.metadata.uid.clone(), backoff));
         // A stale status may lack pods that were counted since. The write fails then, and none is run twice.
         let creates = matches!(steps.action, Action::Create(_));
         self.write_status(&job, steps.status, creates).await?;

@@ -32,6 +32,16 @@ pub(crate) fn is_failed(pod: &Pod, spec: &JobSpec) -> bool {
 
 /// Deletes `at_least` so many active pods, and all whose index is taken or none.
 pub(crate) fn remove(pass: &Pass<'_>, at_least: i32) -> Action {
+    let active = &pass.count.active;
+    let are_distinct = || {
+        let valid =
+            active.iter().filter_map(|pod| index_of(pod)).filter(|at| *at < pass.completions());
+        Indexes::of(valid).count() as usize == active.len()
+    };
+    // Ranking is expensive, and most passes remove nothing.
+    if at_least == 0 && (!pass.is_indexed() || are_distinct()) {
+        return Action::Nothing;
+    }
     let mut left = pass.count.active.clone();
     rank::sort(&mut left, &BTreeMap::new(), pass.now);
     let mut doomed = Vec::new();

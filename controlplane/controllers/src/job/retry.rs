@@ -1,8 +1,9 @@
 //! How long a Job waits before it makes the next pod after failures.
 //!
-//! Owns: the wait, which doubles with each failure in a row. Must not know: limits. It is read off the
-//! pods that are there, so a restarted controller waits as long as the one before it.
+//! The wait doubles with each failure in a row. Failures are remembered, because a deleted pod is gone
+//! once it is counted; a restarted controller reads them off the failed pods that are still there.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::JobSpec;
@@ -10,21 +11,48 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
 
-use super::pod::ended_at;
+use super::pod::{ended_at, has_finalizer};
 use super::replace::is_failed;
 use crate::pods::phase_of;
 
 const FIRST_MS: i64 = 10_000;
 const LONGEST_MS: i64 = 10 * 60 * 1_000;
+/// Failures in a row that reach the longest wait.
+const REMEMBERED_MAX: usize = 7;
 
-/// Milliseconds that are left after the failures since the last success.
-pub(crate) fn wait(pods: &[Arc<Pod>], spec: &JobSpec, now: Timestamp) -> i64 {
-    let succeeded = pods.iter().filter(|pod| phase_of(pod) == "Succeeded");
-    let last_success = succeeded.map(|pod| ended_at(pod)).max();
-    let failures = pods.iter().filter(|pod| is_failed(pod, spec)).map(|pod| ended_at(pod));
-    let since: Vec<Timestamp> =
-        failures.filter(|at| last_success.is_none_or(|success| *at > success)).collect();
-    since.iter().max().map_or(0, |last| left(since.len(), *last, now))
+/// A Job's latest failures since its last success.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    last_success: Option<Timestamp>,
+    /// By the pod's uid.
+    failures: BTreeMap<String, Timestamp>,
+}
+
+impl Backoff {
+    pub(crate) fn observe(&mut self, pods: &[Arc<Pod>], spec: &JobSpec) {
+        // A pod that the Job removed itself, say for a suspension, lost its finalizer first.
+        let counts = |pod: &Pod| has_finalizer(pod) || pod.metadata.deletion_timestamp.is_none();
+        let failed: Vec<_> =
+            pods.iter().filter(|pod| is_failed(pod, spec) && counts(pod)).collect();
+        if failed.is_empty() && self.failures.is_empty() {
+            return;
+        }
+        let succeeded = pods.iter().filter(|pod| phase_of(pod) == "Succeeded");
+        self.last_success = self.last_success.max(succeeded.map(|pod| ended_at(pod)).max());
+        for pod in failed {
+            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            self.failures.entry(uid).or_insert_with(|| ended_at(pod));
+        }
+        let mut since: Vec<_> = std::mem::take(&mut self.failures).into_iter().collect();
+        since.retain(|(_, at)| Some(*at) > self.last_success);
+        since.sort_by_key(|(_, at)| *at);
+        self.failures = since.into_iter().rev().take(REMEMBERED_MAX).collect();
+    }
+
+    /// Milliseconds until the next pod may be created.
+    pub(crate) fn wait(&self, now: Timestamp) -> i64 {
+        self.failures.values().max().map_or(0, |last| left(self.failures.len(), *last, now))
+    }
 }
 
 /// Milliseconds left of the wait after `failures` in a row, the last one at `last`.

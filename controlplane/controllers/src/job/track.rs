@@ -19,7 +19,7 @@ use crate::pods::{is_over, phase_of};
 
 /// Notes the pods that have ended, or all if the job ends now. The answer: whether nothing is left to
 /// count.
-pub(crate) fn count_ended(pass: &mut Pass<'_>, verdict: Option<&Verdict>, all: bool) -> bool {
+pub(crate) fn count_ended(pass: &mut Pass<'_>, verdict: Option<&Verdict>) -> bool {
     let is_going = pass.job.metadata.deletion_timestamp.is_some();
     let waiting: BTreeSet<String> =
         delayed(pass).into_values().filter_map(|pod| pod.metadata.uid.clone()).collect();
@@ -31,7 +31,7 @@ pub(crate) fn count_ended(pass: &mut Pass<'_>, verdict: Option<&Verdict>, all: b
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let has_failed = is_failed(pod, &pass.spec);
         let may_go = is_going
-            || all
+            || verdict.is_some()
             || phase_of(pod) == "Succeeded"
             || (has_failed && !waiting.contains(&uid));
         if !may_go {

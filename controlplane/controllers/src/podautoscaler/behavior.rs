@@ -77,6 +77,10 @@ impl History {
         }
         for noted in [&mut self.recommended, &mut self.added, &mut self.removed] {
             noted.retain(|one| is_within(one, HISTORY, now));
+            // After the clock was set back, a window still lasts no longer than it says.
+            for (at, _) in noted {
+                *at = now.min(*at);
+            }
         }
     }
 
@@ -183,7 +187,7 @@ impl History {
                 let recent = noted.iter().filter(|one| is_within(one, period, now));
                 recent.map(|one| one.1).fold(0, i32::saturating_add)
             };
-            let before = present - sum(&self.added) + sum(&self.removed);
+            let before = (present - sum(&self.added)).saturating_add(sum(&self.removed));
             let share = f64::from(policy.value) / 100.0;
             match (policy.type_.as_str(), is_up) {
                 ("Percent", true) => (f64::from(before) * (1.0 + share)).ceil() as i32,
@@ -273,5 +277,13 @@ mod tests {
         let up = history.limit(Some(&rules), bounds(5), 9, at(510));
         assert_eq!((up.replicas, up.able), (5, HELD_DOWN), "1 was recommended ten seconds ago");
         assert_eq!(history.limit(Some(&rules), bounds(5), 9, at(700)).replicas, 9);
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_does_not_prolong_stabilization() {
+        let (mut history, at) = (History::default(), crate::testing::at);
+        history.begin(9, at(90_000));
+        history.begin(9, at(0));
+        assert_eq!([299, 301].map(|now| history.highest(300, 1, at(now))), [9, 1]);
     }
 }

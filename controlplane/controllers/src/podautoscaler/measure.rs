@@ -154,8 +154,8 @@ fn failed(api: &str, why: &str) -> String {
 }
 
 fn items(mut list: Value, api: &str) -> Result<Vec<Value>, String> {
-    match list["items"].take() {
-        Value::Array(items) if !items.is_empty() => Ok(items),
+    match list.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) if !items.is_empty() => Ok(items),
         _ => Err(format!("no metrics returned from {api}")),
     }
 }
@@ -209,6 +209,13 @@ mod tests {
             };
             assert_eq!(values.get("p").map(|it| it.milli), want, "{container}");
             assert!(values.values().all(|it| it.window == Duration::from_millis(60_500)));
+        }
+    }
+
+    #[test]
+    fn an_answer_that_is_no_list_is_an_error() {
+        for answer in [json!([]), json!("text"), json!({"items": 1})] {
+            assert!(items(answer, "an adapter").is_err());
         }
     }
 }

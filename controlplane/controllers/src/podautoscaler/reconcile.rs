@@ -24,10 +24,11 @@ use super::measure::Source;
 use super::plan::{
     Plan, Unselected, View, needs_metrics, not_rescaled, plan, rescaled, without_scale,
 };
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 
 /// How often an autoscaler looks at its metrics.
 const PERIOD: Duration = Duration::from_secs(15);
+const CONFLICT_RETRIES: usize = 4;
 
 /// The autoscaling controller.
 pub(crate) struct Autoscalers {
@@ -201,12 +202,7 @@ impl Autoscalers {
         let mut status = steps.status;
         let Some((replicas, why)) = steps.rescale else { return status };
         let target = &autoscaler.spec.scale_target_ref.name;
-        let rescale = async {
-            let mut scale = api.get_scale(target).await?;
-            scale.spec.get_or_insert_default().replicas = Some(replicas);
-            api.replace_scale(target, &PostParams::default(), &scale).await
-        };
-        match rescale.await {
+        match rescale(api, target, replicas).await {
             Ok(_) => {
                 let message = format!("New size: {replicas}; reason: {why}");
                 let (kind, reason) = (EventType::Normal, "SuccessfulRescale");
@@ -242,5 +238,18 @@ impl Autoscalers {
             return Err(error.into());
         }
         Ok(())
+    }
+}
+
+/// Retries conflicts: the target's own controller writes its status all through a rollout.
+async fn rescale(api: &Api<DynamicObject>, target: &str, replicas: i32) -> kube::Result<Scale> {
+    let mut retries = 0..CONFLICT_RETRIES;
+    loop {
+        let mut scale = api.get_scale(target).await?;
+        scale.spec.get_or_insert_default().replicas = Some(replicas);
+        match api.replace_scale(target, &PostParams::default(), &scale).await {
+            Err(error) if code_of(&error) == 409 && retries.next().is_some() => {}
+            outcome => return outcome,
+        }
     }
 }

@@ -254,10 +254,8 @@ fn request(pod: &Pod, name: &str, resource: &str, container: &str) -> Result<i64
         Quantity::parse(&quantity.0).map_or(0, Quantity::milli)
     };
     let of_pod = spec.and_then(|it| it.resources.as_ref()).and_then(|it| it.requests.as_ref());
-    if let Some(of_pod) = of_pod.filter(|_| container.is_empty()) {
-        let request = of_pod.get(resource).map(milli);
-        return request
-            .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {name}"));
+    if let Some(request) = of_pod.filter(|_| container.is_empty()).and_then(|it| it.get(resource)) {
+        return Ok(milli(request));
     }
     let beside = spec.into_iter().flat_map(|it| it.init_containers.iter().flatten());
     let beside = beside.filter(|it| it.restart_policy.as_deref() == Some("Always"));

@@ -35,7 +35,6 @@ pub(crate) fn new_pod(
     labels.insert(NAME_LABEL.to_owned(), name.clone());
     labels.insert(INDEX_LABEL.to_owned(), ordinal.to_string());
     labels.insert(POD_LABEL.to_owned(), revision.to_owned());
-    pod.metadata.generate_name = None;
     pod.metadata.name = Some(name.clone());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name);

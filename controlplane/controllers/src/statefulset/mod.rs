@@ -35,6 +35,18 @@ pub(crate) fn start(context: &Context) {
     caches.of::<ControllerRevision>().subscribe(move |change| {
         history::on_revision(change, &sets, &to);
     });
+    // A new claim may need its owner, and a pending pod needs a deleted claim again.
+    let (to, sets, pods) = (queue.clone(), caches.of::<StatefulSet>(), caches.of::<Pod>());
+    caches.of::<PersistentVolumeClaim>().subscribe(move |change| {
+        if change.old.is_some() && change.new.is_some() {
+            return;
+        }
+        for pod in pods.indexed("claim", &Key::of(&**change.latest()).to_string()) {
+            if let Some(set) = pod_owner::owner_of(&pod.metadata, &sets) {
+                to.add(Key::of(&*set));
+            }
+        }
+    });
     let events = context.recorder("statefulset-controller");
     let controller = Arc::new(StatefulSets {
         cache: caches.of::<StatefulSet>(),

@@ -190,11 +190,12 @@ fn update(view: &View<'_>, steps: &mut Steps) {
         if is_doomed || !view.is_updated_at(*ordinal) {
             continue;
         }
-        if view.is_healthy(pod) {
+        // A pod that is within minReadySeconds serves, though it counts as unavailable.
+        if is_running_and_ready(pod) {
             if unavailable >= max_unavailable {
                 continue;
             }
-            unavailable += 1;
+            unavailable += i32::from(view.is_healthy(pod));
         }
         // One that serves nobody may always be replaced: the new template may be what it needs.
         steps.delete.push(pod.clone());

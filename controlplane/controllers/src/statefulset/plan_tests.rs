@@ -169,3 +169,13 @@ fn a_rollout_is_over_when_all_are_new_and_ready() {
     let over = at_state([("new", "Ready"), ("new", "Ready")]);
     assert_eq!(over, ("new".to_owned(), (Some(2), Some(2), Some(2))));
 }
+
+#[test]
+fn ready_pods_within_min_ready_seconds_are_not_all_replaced_at_once() {
+    for (seconds, expected) in [(600, ""), (60, "-2")] {
+        let set = set(
+            json!({"replicas": 3, "podManagementPolicy": "Parallel", "minReadySeconds": seconds}),
+        );
+        assert_eq!(planned(&set, &[0, 1, 2].map(|at| pod(&set, at, "old", "Ready"))), expected);
+    }
+}

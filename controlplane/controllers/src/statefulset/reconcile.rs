@@ -136,7 +136,7 @@ impl StatefulSets {
     /// The next name for the newest revision depends on this count.
     async fn count_collision(&self, set: &StatefulSet) -> Result<Option<Duration>, Error> {
         let mut status = set.status.clone().unwrap_or_default();
-        status.collision_count = Some(set.collisions().unwrap_or(0) + 1);
+        status.collision_count = Some(set.collisions().unwrap_or(0).saturating_add(1));
         self.write_status(set, status).await?;
         Err(Error::NotYet("the name of a revision is taken by another one".to_owned()))
     }
