@@ -16,6 +16,7 @@ use k8s_openapi::jiff::{self, SignedDuration};
 use crate::backup::flags as backup;
 use crate::ingress::IngressPorts;
 use crate::machine::flags as machine;
+use crate::serving::ServingFlags;
 pub(crate) use security::SecurityFlags;
 
 /// A cluster control plane: an etcd v3 store, a Kubernetes control plane on it, and node agents.
@@ -247,6 +248,8 @@ pub(crate) struct Scheduler {
     /// A KubeSchedulerConfiguration: profiles, plugin arguments, extenders, leader election.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) serving: ServingFlags,
 }
 
 #[derive(Args, Debug)]
@@ -289,6 +292,8 @@ pub(crate) struct ControllerManager {
     /// How long a node may be silent until it counts as lost and its pods go elsewhere.
     #[arg(long, default_value = "50s", value_parser = duration)]
     pub(crate) node_monitor_grace_period: Duration,
+    #[command(flatten)]
+    pub(crate) serving: ServingFlags,
 }
 
 #[derive(Args, Debug)]

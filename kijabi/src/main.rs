@@ -17,6 +17,7 @@ mod manual;
 mod member;
 mod plugin_flags;
 mod roles;
+mod serving;
 mod up;
 
 use std::ffi::OsString;

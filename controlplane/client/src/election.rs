@@ -118,11 +118,13 @@ impl Election {
     {
         let mut observed = Observation::default();
         while !shutdown.is_triggered() {
+            crate::metrics::leads(self.name, false);
             let Attempt::Held(since) = self.attempt(&mut observed).await else {
                 pause(shutdown, jittered(RETRY_PERIOD)).await;
                 continue;
             };
             tracing::info!(lease = self.name, identity = %self.identity, "became leader");
+            crate::metrics::leads(self.name, true);
             let term = shutdown.child();
             self.lead_from(since, &mut observed, &term, lead(term.clone())).await;
             if shutdown.is_triggered() {

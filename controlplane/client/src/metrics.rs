@@ -21,6 +21,17 @@ static OBJECTS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     gauge
 });
 
+static LEADER: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let about = Opts::new("leader_election_master_status", "1 while this process holds the Lease.");
+    let gauge = IntGaugeVec::new(about, &["name"]).expect("name and label are well-formed");
+    prometheus::register(Box::new(gauge.clone())).expect("nobody else uses this name");
+    gauge
+});
+
+pub(crate) fn leads(lease: &str, is_leader: bool) {
+    LEADER.with_label_values(&[lease]).set(is_leader.into());
+}
+
 /// How many objects something that follows the API holds; none when it is dropped.
 #[derive(Debug)]
 pub struct Held(IntGauge);

@@ -11,7 +11,9 @@ use anyhow::{Context as _, bail};
 use kijabi_apiserver::ApiServer;
 
 use crate::cli::{self, Cli, Command};
-use crate::{backup, component, container_image, demo, down, logging, machine, manual, up};
+use crate::{
+    backup, component, container_image, demo, down, logging, machine, manual, serving, up,
+};
 
 /// Runs what the command line asks for.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
@@ -109,6 +111,9 @@ async fn scheduler(
     let kubeconfig =
         kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
     let client = component::client_of_file(kubeconfig).await?;
+    let anonymous =
+        component::anonymous_client(&std::fs::read_to_string(kubeconfig)?, None).await?;
+    args.serving.start(serving::SCHEDULER_PORT, anonymous, &shutdown).await?;
     let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
     Ok(kijabi_scheduler::run(options, shutdown).await?)
 }
@@ -127,6 +132,7 @@ async fn controllers(
     let client = component::client_of_file(&args.kubeconfig).await?;
     let kubeconfig = std::fs::read_to_string(&args.kubeconfig)?;
     let anonymous = component::anonymous_client(&kubeconfig, None).await?;
+    args.serving.start(serving::CONTROLLER_MANAGER_PORT, anonymous.clone(), &shutdown).await?;
     let root_ca_pem = std::fs::read_to_string(&args.root_ca_file)
         .with_context(|| format!("cannot read {}", args.root_ca_file.display()))?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);

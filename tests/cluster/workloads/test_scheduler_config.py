@@ -2,14 +2,17 @@
 
 import contextlib
 import json
+import os
 import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from harness import condition, container, eventually, pod
+from harness import condition, container, eventually, lab, pod
+from harness.servers import Servers
 from harness.workloads import (
+    NOWHERE,
     name_of,
     nodes_of,
     unschedulable,
@@ -34,7 +37,9 @@ def scheduler(api, tmp_path):
             path = tmp_path / "config.yaml"
             path.write_text(json.dumps(config | fields))
             stack.callback(
-                stack.enter_context(subprocess.Popen(["kijabi", "scheduler", f"--config={path}"])).kill
+                stack.enter_context(
+                    subprocess.Popen(["kijabi", "scheduler", f"--config={path}", "--secure-port=0"])
+                ).kill
             )
 
         yield start
@@ -131,3 +136,61 @@ def test_an_extender_chooses_among_preemption_candidates(api, scheduler, extende
     scheduler(extenders=[entry | {"nodeCacheCapable": True}])
     api.start(pod("new", main, schedulerName="second", priorityClassName="system-cluster-critical"))
     eventually(lambda: api.pods.names() == ["new", "old-0", "old-2"])
+
+
+@pytest.mark.parametrize("server_name", ["server", "impostor"])
+def test_an_extender_over_mutual_tls(api, scheduler, server_name):
+    clients = set()
+
+    def keep(request, _):
+        clients.add(request.connection.getpeercert()["subject"][0][0])
+        return {"NodeNames": ["hollow-2"]}
+
+    with Servers() as servers:
+        tls = {"caData": servers.ca_bundle, "certFile": servers.cert, "keyFile": servers.key}
+        entry = {
+            "urlPrefix": f"https://127.0.0.1:{servers.https(keep, name=server_name)}",
+            "filterVerb": "filter",
+            "nodeCacheCapable": True,
+            "enableHTTPS": True,
+            "tlsConfig": tls | {"serverName": "server"},
+            "httpTimeout": "60s",
+        }
+        scheduler(extenders=[entry])
+        api.pods.create(pod("one", schedulerName="second"))
+        if server_name == "server":
+            assert nodes_of([api.pods.wait_condition("one", "Ready")]) == ["hollow-2"]
+            assert clients == {("commonName", "local")}
+        else:
+            assert "certificate" in wait_event(api, "one", "FailedScheduling")["message"]
+            assert not clients
+
+
+@pytest.fixture
+def own_lab(monkeypatch):
+    """Makes `lab` mean a second one, of one machine."""
+    monkeypatch.setenv("KIJABI_LAB", f"s{os.getpid()}")
+    try:
+        lab.control("up", "--workers", "0")
+        yield
+    finally:
+        lab.control("destroy")
+
+
+def test_a_machine_reads_scheduler_yaml(own_lab):
+    config = {
+        "apiVersion": "kubescheduler.config.k8s.io/v1",
+        "kind": "KubeSchedulerConfiguration",
+        "profiles": [
+            {"schedulerName": "default-scheduler", "plugins": {"filter": {"disabled": [{"name": "*"}]}}}
+        ],
+    }
+    lab.control("halt", lab.MASTER)
+    (lab.data(lab.MASTER) / "scheduler.yaml").write_text(json.dumps(config))
+    lab.control("start", lab.MASTER)
+
+    def kubectl(*arguments):
+        return lab.control("exec", lab.MASTER, "kubectl", *arguments)
+
+    eventually(lambda: kubectl("run", "one", "--image=none", "--overrides", json.dumps({"spec": NOWHERE})))
+    eventually(lambda: kubectl("get", "pod/one", "--output=jsonpath={.spec.nodeName}") == lab.MASTER)

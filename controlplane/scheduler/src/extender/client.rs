@@ -127,7 +127,12 @@ impl Extender {
     pub(super) async fn call(&self, verb: &str, arguments: Value) -> Result<Value, String> {
         let answer = tokio::time::timeout(self.timeout, self.post(verb, arguments)).await;
         let result = answer.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
-            format!("failed {verb} with extender at URL {}: {error}", self.spec.url_prefix)
+            // The innermost error says what is wrong, such as the certificate.
+            let mut cause: &dyn std::error::Error = &*error;
+            while let Some(source) = cause.source() {
+                cause = source;
+            }
+            format!("failed {verb} with extender at URL {}: {cause}", self.spec.url_prefix)
         })?;
         match super::field(&result, "Error").as_str() {
             None | Some("") => Ok(result),
