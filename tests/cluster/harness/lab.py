@@ -58,6 +58,7 @@ def hollow_cluster(nodes, *flags):
             eventually(lambda: api.request("GET", "/readyz"))
             eventually(lambda: sum(not node["spec"].get("taints") for node in api.nodes.list()) == nodes)
             api.serviceaccounts.wait("default")
+            api.process = process
             yield api
         finally:
             process.kill()

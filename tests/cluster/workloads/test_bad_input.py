@@ -1,6 +1,7 @@
 """Hostile and unlucky input: no storm of writes, a clear condition or event, nothing orphaned."""
 
 from harness import condition, pod
+from harness.lab import hollow_cluster
 from harness.workloads import (
     NOWHERE,
     job,
@@ -12,6 +13,7 @@ from harness.workloads import (
     wait_status,
     workload,
 )
+from tools import large_job
 
 
 def test_overlapping_selectors_do_not_fight(api):
@@ -65,6 +67,11 @@ def test_a_huge_job_stops_at_its_quota_and_leaves_nothing(api):
     api.jobs.delete("huge", {"propagationPolicy": "Foreground"})
     api.jobs.wait_gone("huge")
     wait_pods(api, "huge", 0)
+
+
+def test_a_job_larger_than_the_cluster_runs_each_pod_once():
+    with hollow_cluster(1, "--ingress-ports=none") as api:
+        large_job.run(api, 150)
 
 
 def test_an_autoscaler_without_metrics_says_so_and_keeps_the_replicas(api):
