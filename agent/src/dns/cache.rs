@@ -5,7 +5,8 @@
 
 use std::collections::HashMap;
 
-use super::wire;
+use hickory_proto::op::Message;
+
 use crate::limits::{DNS_CACHED_BYTES, DNS_CACHED_MAX, DNS_CACHED_SECONDS};
 
 /// What is kept.
@@ -28,38 +29,40 @@ pub(super) struct Answers {
 
 impl Answers {
     /// An answer that still holds, with the time it has left.
-    pub(super) fn get(&self, question: &[u8], now: u64) -> Option<Vec<u8>> {
+    pub(super) fn get(&self, question: &[u8], now: u64) -> Option<Message> {
         let entry = self.new.get(question).or_else(|| self.old.get(question))?;
-        let mut answer = (entry.until > now).then(|| entry.answer.clone())?;
+        let mut answer = Message::from_vec(&entry.answer).ok().filter(|_| entry.until > now)?;
         let age = u32::try_from(now.saturating_sub(entry.since)).unwrap_or(u32::MAX);
-        wire::age(&mut answer, age);
+        let sections = [&mut answer.answers, &mut answer.authorities, &mut answer.additionals];
+        for record in sections.into_iter().flatten() {
+            record.ttl = record.ttl.saturating_sub(age);
+        }
         Some(answer)
     }
 
     /// Keeps an answer, if it may be kept.
-    pub(super) fn put(&mut self, question: Vec<u8>, answer: &[u8], now: u64) {
-        let Some(seconds) = wire::holds(answer).filter(|_| answer.len() <= DNS_CACHED_BYTES) else {
+    pub(super) fn put(&mut self, question: Vec<u8>, answer: &Message, now: u64) {
+        let seconds = answer.all_sections().map(|record| record.ttl).min();
+        let bytes = answer.to_vec().ok().filter(|it| it.len() <= DNS_CACHED_BYTES);
+        let (Some(seconds @ 1..), Some(bytes), false) = (seconds, bytes, answer.truncation) else {
             return;
         };
         if self.new.len() >= DNS_CACHED_MAX / 2 {
             self.old = std::mem::take(&mut self.new);
         }
         let until = now + u64::from(seconds.min(DNS_CACHED_SECONDS));
-        self.new.insert(question, Entry { answer: answer.to_vec(), since: now, until });
+        self.new.insert(question, Entry { answer: bytes, since: now, until });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::wire::{Answer, Data, Name, Record, Request, kind};
+    use super::super::message::{parse_name, tests::resolved};
     use super::*;
 
     fn put(answers: &mut Answers, name: &str, ttl: u32) -> Vec<u8> {
-        let asked = Request::new(Name::parse(name).unwrap(), kind::A);
-        let record = Record { name: asked.name.clone(), ttl, data: Data::A([192, 0, 2, 1].into()) };
-        let answer = Answer { answers: vec![record], ..Answer::default() };
-        answers.put(asked.forwarded(), &asked.answer(&answer, 512), 100);
-        asked.forwarded()
+        answers.put(name.into(), &resolved(&parse_name(name).unwrap(), ttl), 100);
+        name.into()
     }
 
     #[test]
@@ -69,7 +72,7 @@ mod tests {
         let long = put(&mut answers, "b.example", 3_600);
         let never = put(&mut answers, "c.example", 0);
         let left = |answers: &Answers, question: &[u8], now| {
-            answers.get(question, now).and_then(|answer| wire::holds(&answer))
+            answers.get(question, now).map(|answer| answer.answers[0].ttl)
         };
         assert_eq!(left(&answers, &short, 104), Some(6));
         assert_eq!(left(&answers, &short, 110), None);

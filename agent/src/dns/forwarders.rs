@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use hickory_proto::rr::Name;
 use serde::de::DeserializeOwned;
 
-use super::wire::Name;
+use super::message::parse_name;
 
 /// Servers by domain; those of `upstreamNameservers` have the root domain.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl Forwarders {
         let mut all = BTreeMap::new();
         for (domain, servers) in domains.iter().filter(|(_, servers)| !servers.is_empty()) {
             let name =
-                Name::parse(domain).ok_or_else(|| format!("invalid domain name: {domain:?}"))?;
+                parse_name(domain).ok_or_else(|| format!("invalid domain name: {domain:?}"))?;
             all.insert(name, servers.iter().map(server).collect::<Result<_, _>>()?);
         }
         Ok(Self(all))
@@ -33,11 +34,8 @@ impl Forwarders {
 
     /// The servers of the longest domain that contains `name`.
     pub(super) fn servers(&self, name: &Name) -> Option<Vec<SocketAddr>> {
-        let labels = name.words();
-        let matching = self.0.iter().filter(|(domain, _)| labels.ends_with(&domain.words()));
-        matching
-            .max_by_key(|(domain, _)| domain.labels().count())
-            .map(|(_, servers)| servers.clone())
+        let matching = self.0.iter().filter(|(domain, _)| domain.zone_of(name));
+        matching.max_by_key(|(domain, _)| domain.num_labels()).map(|(_, servers)| servers.clone())
     }
 }
 
@@ -60,7 +58,7 @@ mod tests {
     #[test]
     fn the_longest_domain_wins() {
         let all = parse(r#"{"corp": ["192.0.2.1"], "lab.corp.": ["192.0.2.2:5353"]}"#).unwrap();
-        let first = |name| all.servers(&Name::parse(name).unwrap()).map(|it| it[0].to_string());
+        let first = |name| all.servers(&parse_name(name).unwrap()).map(|it| it[0].to_string());
         assert_eq!(first("x.Corp").unwrap(), "192.0.2.1:53");
         assert_eq!(first("x.lab.corp").unwrap(), "192.0.2.2:5353");
         assert_eq!(first("xcorp"), None);

@@ -7,7 +7,7 @@
 //! a bound for those.
 //!
 //! ```text
-//! wire.rs        PURE: messages
+//! message.rs     PURE: requests and replies
 //! zone.rs        PURE: what the cluster's names mean
 //! upstream.rs    who is asked for all others
 //! forwarders.rs  PURE: stub domains
@@ -19,9 +19,9 @@
 
 mod cache;
 mod forwarders;
+mod message;
 mod quota;
 mod upstream;
-mod wire;
 mod zone;
 
 use std::io;
@@ -29,6 +29,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::RecordType;
 use kijabi_base::rng;
 use kijabi_base::tasks::{self, Shutdown};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -36,10 +38,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
+use self::message::{Request, is_failure, response};
 use self::quota::Quota;
 use self::upstream::Upstream;
 pub(crate) use self::upstream::resolv_conf_for_pods;
-use self::wire::{Answer, Code, Data, Request};
 use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;
@@ -47,7 +49,7 @@ use crate::services::Directory;
 /// Largest question that is read.
 const QUESTION_BYTES: usize = 4_096;
 /// Largest answer over TCP.
-const TCP_BYTES: usize = u16::MAX as usize;
+const TCP_BYTES: u16 = u16::MAX;
 /// How long a connection may say nothing.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Aliases that are followed for one answer.
@@ -163,20 +165,19 @@ impl Server {
                     continue;
                 }
             };
-            let limit = request.limit();
-            if let Some(answer) = self.at_once(&request, limit) {
-                let _ = socket.send_to(&answer, client).await;
+            if let Some(answer) = self.at_once(&request) {
+                send(&socket, client, &request, &answer).await;
                 continue;
             }
             let Some(place) = self.waiting.try_acquire(client.ip()) else {
-                let _ = socket.send_to(&failure(&request), client).await;
+                send(&socket, client, &request, &failure()).await;
                 continue;
             };
             let (server, socket) = (self.clone(), socket.clone());
             tasks::spawn_until("name", shutdown.clone(), async move {
                 let _place = place;
-                if let Some(answer) = server.later(&request, limit, false).await {
-                    let _ = socket.send_to(&answer, client).await;
+                if let Some(answer) = server.later(&request, false).await {
+                    send(&socket, client, &request, &answer).await;
                 }
             });
         }
@@ -212,10 +213,13 @@ impl Server {
             let bytes = timeout(IDLE_MAX, read_one).await??;
             let answer = match Request::read(&bytes) {
                 Err(refused) => refused,
-                Ok(request) => match self.at_once(&request, TCP_BYTES) {
-                    None => self.later(&request, TCP_BYTES, true).await,
-                    answer => answer,
-                },
+                Ok(request) => {
+                    let answer = match self.at_once(&request) {
+                        None => self.later(&request, true).await,
+                        answer => answer,
+                    };
+                    answer.and_then(|answer| request.reply(&answer, TCP_BYTES))
+                }
             };
             let Some(answer) = answer else { return Ok(()) };
             timeout(IDLE_MAX, write_message(&mut stream, &answer)).await??;
@@ -223,60 +227,70 @@ impl Server {
     }
 
     /// The answer, if nobody else has to be asked.
-    fn at_once(&self, request: &Request, limit: usize) -> Option<Vec<u8>> {
+    fn at_once(&self, request: &Request) -> Option<Message> {
         if !self.zone.is_ready() {
             return None;
         }
-        let found = self.zone.find(&request.name, request.kind)?;
-        found.alias.is_none().then(|| self.answer(request, found, limit))
+        let found = self.zone.find(&request.query.name, request.query.query_type)?;
+        found.alias.is_none().then(|| self.answer(found))
     }
 
     /// The answer of others, or one that leads there. None for a client that had better ask again.
-    async fn later(&self, request: &Request, limit: usize, is_tcp: bool) -> Option<Vec<u8>> {
-        if !self.zone.has(&request.name) {
-            let answer = self.upstream.ask(request, is_tcp).await;
-            let Some(answer) = answer else { return Some(failure(request)) };
-            let answer = if answer.len() > limit { wire::shortened(&answer) } else { answer };
-            return Some(request.adopt(answer));
+    async fn later(&self, request: &Request, is_tcp: bool) -> Option<Message> {
+        if !self.zone.has(&request.query.name) {
+            return Some(self.upstream.ask(request, is_tcp).await.unwrap_or_else(failure));
         }
         if !self.zone.is_ready() {
             // What is not known yet must not be taken for what does not exist.
             return None;
         }
-        let mut found = self.zone.find(&request.name, request.kind)?;
+        let mut found = self.zone.find(&request.query.name, request.query.query_type)?;
+        let mut is_truncated = false;
         for _ in 0..ALIASES_MAX {
             let Some(target) = found.alias.take() else { break };
-            if let Some(more) = self.zone.find(&target, request.kind) {
+            if let Some(more) = self.zone.find(&target, request.query.query_type) {
                 found.answers.extend(more.answers);
                 found.alias = more.alias;
                 continue;
             }
-            let asked = Request::new(target, request.kind);
+            let asked = Request::new(target, request.query.query_type);
             let answer = self.upstream.ask(&asked, is_tcp).await;
-            let Some(answer) = answer.filter(|it| !wire::is_failure(it)) else {
-                return Some(failure(request));
+            let Some(answer) = answer.filter(|it| !is_failure(it)) else {
+                return Some(failure());
             };
-            found.answers.extend(wire::addresses(&answer));
+            is_truncated = answer.truncation;
+            found.answers.extend(answer.answers);
         }
-        Some(self.answer(request, found, limit))
+        let mut answer = self.answer(found);
+        answer.metadata.truncation = is_truncated;
+        Some(answer)
     }
 
-    fn answer(&self, request: &Request, found: Found, limit: usize) -> Vec<u8> {
+    fn answer(&self, found: Found) -> Message {
         let mut answers = found.answers;
         // Clients take the first address: each endpoint has its turn.
-        if answers.len() > 1 && answers.iter().all(|record| matches!(record.data, Data::A(_))) {
+        if answers.len() > 1 && answers.iter().all(|record| record.record_type() == RecordType::A) {
             let first = rng::below(answers.len() as u64) as usize;
             answers.rotate_left(first);
         }
-        let code = if found.exists { Code::Success } else { Code::NoSuchName };
-        let authorities = if answers.is_empty() { vec![self.zone.authority()] } else { Vec::new() };
-        let answer = Answer { code, answers, authorities, additionals: found.additionals };
-        request.answer(&answer, limit)
+        let code = if found.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
+        let mut message = response(code);
+        message.metadata.authoritative = true;
+        message.authorities.extend(answers.is_empty().then(|| self.zone.authority()));
+        (message.answers, message.additionals) = (answers, found.additionals);
+        message
     }
 }
 
-fn failure(request: &Request) -> Vec<u8> {
-    request.answer(&Answer { code: Code::Failure, ..Answer::default() }, TCP_BYTES)
+fn failure() -> Message {
+    response(ResponseCode::ServFail)
+}
+
+async fn send(socket: &UdpSocket, client: SocketAddr, request: &Request, answer: &Message) {
+    if let Some(bytes) = request.reply(answer, request.limit()) {
+        // The client asks again.
+        let _ = socket.send_to(&bytes, client).await;
+    }
 }
 
 /// Writes a message with its length in front, as over TCP.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::json;
 
-use super::wire::{Name, Record, kind};
+use super::message::{parse_name, tests::resolved};
 use super::*;
 
 /// A server for all other names, which says 192.0.2.1 to everything and counts.
@@ -17,14 +17,14 @@ async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
         while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
             counter.fetch_add(1, Ordering::Relaxed);
             let request = Request::read(&buffer[..length]).unwrap();
-            if request.name.to_string().starts_with("broken.") {
-                socket.send_to(&failure(&request), client).await.unwrap();
-                continue;
-            }
-            let data = Data::A([192, 0, 2, 1].into());
-            let record = Record { name: request.name.clone(), ttl: 60, data };
-            let answer = Answer { answers: vec![record], ..Answer::default() };
-            socket.send_to(&request.answer(&answer, TCP_BYTES), client).await.unwrap();
+            let name = request.query.name.to_ascii();
+            let mut answer = if name.starts_with("broken.") {
+                failure()
+            } else {
+                resolved(&request.query.name, 60)
+            };
+            answer.metadata.truncation = name.starts_with("large.");
+            send(&socket, client, &request, &answer).await;
         }
     });
     (address, count)
@@ -51,6 +51,7 @@ fn directory() -> Directory {
     directory.services.replace(vec![
         service("many", json!({"clusterIP": "None"})),
         service("far", json!({"type": "ExternalName", "externalName": "example.org"})),
+        service("large", json!({"type": "ExternalName", "externalName": "large.example"})),
         service("lost", json!({"type": "ExternalName", "externalName": "broken.example"})),
     ]);
     let endpoints: Vec<_> =
@@ -62,17 +63,15 @@ fn directory() -> Directory {
 }
 
 fn question(name: &str) -> Vec<u8> {
-    let request = Request::new(Name::parse(name).unwrap(), kind::A);
-    // As the client spells it.
-    let mut bytes = request.adopt(request.forwarded());
-    rng::fill(&mut bytes[..2]);
-    bytes
+    let mut message = Message::query();
+    message.add_query(Request::new(parse_name(name).unwrap(), RecordType::A).query);
+    message.to_vec().unwrap()
 }
 
 /// The code of an answer, whether it is whole, and its lines.
 fn read(answer: &[u8]) -> (u8, bool, Vec<String>) {
-    let lines = wire::addresses(answer);
-    let lines = lines.iter().map(|it| format!("{} {:?}", it.name, it.data)).collect();
+    let lines = Message::from_vec(answer).unwrap().answers;
+    let lines = lines.iter().map(|it| format!("{} {}", it.name.to_ascii(), it.data)).collect();
     (answer[3] & 15, answer[2] & 2 == 0, lines)
 }
 
@@ -113,14 +112,15 @@ async fn other_names_are_asked_for_once() {
     for name in ["Example.com", "example.com", "example.COM"] {
         let answer = by_udp(address, &question(name)).await;
         // In the client's own spelling.
-        assert_eq!(read(&answer).2, [format!("{name}. A(192.0.2.1)")]);
+        assert_eq!(read(&answer).2, [format!("{name}. 192.0.2.1")]);
     }
     assert_eq!(count.load(Ordering::Relaxed), 1);
     let far = read(&by_udp(address, &question("far.a.svc.cluster.local")).await);
-    let lines = ["far.a.svc.cluster.local. Cname(example.org.)", "example.org. A(192.0.2.1)"];
+    let lines = ["far.a.svc.cluster.local. example.org.", "example.org. 192.0.2.1"];
     assert_eq!(far, (0, true, lines.map(str::to_owned).to_vec()));
+    assert!(!read(&by_udp(address, &question("large.a.svc.cluster.local")).await).1, "truncated");
     let lost = read(&by_udp(address, &question("lost.a.svc.cluster.local")).await);
-    assert_eq!(lost, (Code::Failure as u8, true, Vec::new()), "not: it has no address");
+    assert_eq!(lost, (ResponseCode::ServFail.low(), true, Vec::new()), "not: it has no address");
     stop.trigger();
 }
 
@@ -135,10 +135,10 @@ async fn nonsense_is_refused_or_ignored_and_hurts_nobody() {
     }
     let mut notice = question("many.a.svc.cluster.local");
     notice[2] |= 0x20;
-    assert_eq!(by_udp(address, &notice).await[3] & 15, Code::NotImplemented as u8);
-    assert_eq!(by_udp(address, &[0; 12]).await[3] & 15, Code::Malformed as u8);
+    assert_eq!(by_udp(address, &notice).await[3] & 15, ResponseCode::NotImp.low());
+    assert_eq!(by_udp(address, &[0; 12]).await[3] & 15, ResponseCode::FormErr.low());
     let unknown = by_udp(address, &question("nobody.a.svc.cluster.local")).await;
-    assert_eq!((unknown[3] & 15, unknown[9]), (Code::NoSuchName as u8, 1), "and who says so");
+    assert_eq!((unknown[3] & 15, unknown[9]), (ResponseCode::NXDomain.low(), 1), "and who says so");
     stop.trigger();
 }
 
@@ -155,7 +155,7 @@ async fn a_service_that_is_not_known_yet_is_not_denied() {
     directory.services.replace(full.services.all().iter().map(|it| (**it).clone()).collect());
     directory.slices.replace(full.slices.all().iter().map(|it| (**it).clone()).collect());
     let known = by_udp(address, &question("many.a.svc.cluster.local")).await;
-    assert_eq!(known[3] & 15, Code::Success as u8);
+    assert_eq!(known[3] & 15, ResponseCode::NoError.low());
     assert!(socket.try_recv(&mut [0; 512]).is_err(), "nothing was said about it before");
     stop.trigger();
 }

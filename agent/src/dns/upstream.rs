@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hickory_proto::op::{Message, MessageType};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kijabi_base::tasks::Shutdown;
 use kijabi_base::{clock, rng};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::Answers;
 use super::forwarders::Forwarders;
-use super::wire::{self, Request};
+use super::message::{Request, is_failure};
 
 /// Time for one server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
@@ -78,18 +79,20 @@ impl Upstream {
     }
 
     /// An answer to this question, if need be that nobody can say; none if nobody answers in time.
-    pub(super) async fn ask(&self, request: &Request, is_tcp: bool) -> Option<Vec<u8>> {
-        let question = request.forwarded();
+    pub(super) async fn ask(&self, request: &Request, is_tcp: bool) -> Option<Message> {
+        let mut question = request.forwarded();
+        let key = question.to_vec().ok()?;
         let seconds = || clock::now().duration_since(self.started).as_secs();
-        if let Some(answer) = self.answers.lock().get(&question, seconds()) {
+        if let Some(answer) = self.answers.lock().get(&key, seconds()) {
             return Some(answer);
         }
-        let configured = self.forwarders.lock().servers(&request.name);
+        let configured = self.forwarders.lock().servers(&request.query.name);
         let servers = configured.unwrap_or_else(|| self.servers());
         let twice = servers.iter().chain(&servers);
         let mut refused = None;
         let found = timeout(ALL_MAX, async {
             for server in twice {
+                question.metadata.id = rng::below(1 << 16) as u16;
                 let asked = async {
                     if is_tcp {
                         by_tcp(*server, &question).await
@@ -98,7 +101,7 @@ impl Upstream {
                     }
                 };
                 match timeout(SERVER_MAX, asked).await {
-                    Ok(Ok(answer)) if wire::is_failure(&answer) => refused = Some(answer),
+                    Ok(Ok(answer)) if is_failure(&answer) => refused = Some(answer),
                     Ok(Ok(answer)) => return Some(answer),
                     Ok(Err(error)) => {
                         tracing::debug!(%error, %server, "a DNS server gives no answer");
@@ -109,7 +112,7 @@ impl Upstream {
             None
         });
         let Some(answer) = found.await.ok().flatten() else { return refused };
-        self.answers.lock().put(question, &answer, seconds());
+        self.answers.lock().put(key, &answer, seconds());
         Some(answer)
     }
 
@@ -148,41 +151,42 @@ fn servers_in(resolv_conf: &str, own: Ipv4Addr) -> Vec<SocketAddr> {
     servers.filter(|it| *it != IpAddr::V4(own)).map(|it| SocketAddr::new(it, 53)).collect()
 }
 
-/// The question with a number that nobody can guess.
-fn numbered(bytes: &[u8]) -> Vec<u8> {
-    let mut bytes = bytes.to_vec();
-    rng::fill(&mut bytes[..2]);
-    bytes
+/// Decodes `bytes` if they are the response to `question`.
+fn response_to(question: &Message, bytes: &[u8]) -> Option<Message> {
+    Message::from_vec(bytes).ok().filter(|it| {
+        it.message_type == MessageType::Response
+            && it.id == question.id
+            && it.queries == question.queries
+    })
 }
 
-async fn by_udp(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+async fn by_udp(server: SocketAddr, question: &Message) -> std::io::Result<Message> {
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => ([0; 4], 0).into(),
         SocketAddr::V6(_) => ([0; 16], 0).into(),
     };
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
-    let asked = numbered(bytes);
+    let asked = question.to_vec().map_err(std::io::Error::other)?;
     socket.send(&asked).await?;
     let mut buffer = vec![0; ANSWER_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if wire::answers(&buffer[..length], &asked) {
-            buffer.truncate(length);
-            return Ok(buffer);
+        if let Some(answer) = response_to(question, &buffer[..length]) {
+            return Ok(answer);
         }
     }
 }
 
-async fn by_tcp(server: SocketAddr, bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+async fn by_tcp(server: SocketAddr, question: &Message) -> std::io::Result<Message> {
     let mut stream = TcpStream::connect(server).await?;
-    let asked = numbered(bytes);
+    let asked = question.to_vec().map_err(std::io::Error::other)?;
     super::write_message(&mut stream, &asked).await?;
     stream.flush().await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
-    let is_ours = wire::answers(&answer, &asked);
-    is_ours.then_some(answer).ok_or_else(|| std::io::Error::other("it answers another question"))
+    response_to(question, &answer)
+        .ok_or_else(|| std::io::Error::other("it answers another question"))
 }
 
 #[cfg(test)]

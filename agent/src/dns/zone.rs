@@ -8,11 +8,12 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use hickory_proto::rr::{Name, RData, Record, RecordType, rdata};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_client::Key;
 
-use super::wire::{Data, Name, Record, kind};
+use super::message::parse_name;
 use crate::services::Directory;
 
 /// Seconds for which answers hold: services come and go quickly.
@@ -65,13 +66,13 @@ impl Found {
 impl Zone {
     /// `None` if the domain is no name.
     pub(super) fn new(domain: &str, directory: Directory) -> Option<Self> {
-        let domain = Name::parse(domain)?;
-        Some(Self { words: domain.words(), domain, directory })
+        let domain = parse_name(domain)?;
+        Some(Self { words: words(&domain), domain, directory })
     }
 
     /// Whether a name is in the cluster's domain.
     pub(super) fn has(&self, name: &Name) -> bool {
-        name.words().ends_with(&self.words)
+        self.domain.zone_of(name)
     }
 
     /// Whether all there is to know is known.
@@ -80,17 +81,18 @@ impl Zone {
     }
 
     /// What is known here; `None`: others have to be asked.
-    pub(super) fn find(&self, name: &Name, asked: u16) -> Option<Found> {
-        let words = name.words();
+    pub(super) fn find(&self, name: &Name, asked: RecordType) -> Option<Found> {
+        let words = words(name);
         let Some(inside) = words.strip_suffix(self.words.as_slice()) else {
-            return (asked == kind::PTR).then(|| self.name_of(name, &words)).flatten();
+            return (asked == RecordType::PTR).then(|| self.name_of(name, &words)).flatten();
         };
         let inside: Vec<&str> = inside.iter().map(String::as_str).collect();
         Some(match *inside.as_slice() {
-            [] if asked == kind::SOA => Found::with(vec![self.authority()]),
-            ["dns-version"] if asked == kind::TXT => {
-                Found::with(vec![record(name, Data::Txt(VERSION))])
-            }
+            [] if asked == RecordType::SOA => Found::with(vec![self.authority()]),
+            ["dns-version"] if asked == RecordType::TXT => Found::with(vec![record(
+                name,
+                RData::TXT(rdata::TXT::new(vec![VERSION.to_owned()])),
+            )]),
             [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::nothing(),
             // With "there is nothing" for any word, musl would end its search before the right domain.
             [namespace, "svc"] => {
@@ -111,34 +113,39 @@ impl Zone {
 
     /// Says who has the zone, and how long "there is no such name" holds.
     pub(super) fn authority(&self) -> Record {
-        let below = |label: &str| self.domain.below(label).unwrap_or_else(|| self.domain.clone());
+        let below = |label: &str| child(&self.domain, label).unwrap_or_else(|| self.domain.clone());
         let (server, mailbox) = (below("ns"), below("hostmaster"));
-        record(&self.domain, Data::Soa { server, mailbox })
+        let (serial, refresh, retry, expire) = (1, 7_200, 1_800, 86_400);
+        let soa = rdata::SOA::new(server, mailbox, serial, refresh, retry, expire, TTL);
+        record(&self.domain, RData::SOA(soa))
     }
 
     fn service(
         &self,
         name: &Name,
-        asked: u16,
+        asked: RecordType,
         key: &Key,
         service: &Service,
         more: &[&str],
     ) -> Found {
         let Some(spec) = &service.spec else { return Found::nothing() };
         if spec.type_.as_deref() == Some("ExternalName") {
-            let target = spec.external_name.as_deref().and_then(Name::parse);
+            let target = spec.external_name.as_deref().and_then(parse_name);
             let Some(target) = target.filter(|_| more.is_empty()) else { return Found::default() };
-            let alias = Some(target.clone()).filter(|_| asked != kind::CNAME);
-            return Found { alias, ..Found::with(vec![record(name, Data::Cname(target))]) };
+            let alias = Some(target.clone()).filter(|_| asked != RecordType::CNAME);
+            return Found {
+                alias,
+                ..Found::with(vec![record(name, RData::CNAME(rdata::CNAME(target)))])
+            };
         }
         let address = spec.cluster_ip.as_deref().and_then(|it| it.parse::<Ipv4Addr>().ok());
         match (more, address) {
-            ([], _) if asked == kind::SRV => self.ports(name, key, service, address, None),
+            ([], _) if asked == RecordType::SRV => self.ports(name, key, service, address, None),
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
                 let wanted = Some((&port[1..], &protocol[1..]));
                 let mut found = self.ports(name, key, service, address, wanted);
                 found.exists = !found.answers.is_empty();
-                if asked != kind::SRV {
+                if asked != RecordType::SRV {
                     (found.answers, found.additionals) = (Vec::new(), Vec::new());
                 }
                 found
@@ -176,10 +183,10 @@ impl Zone {
         let Some(own) = self.name_of_service(key) else { return found };
         let mut add = |ports: &[Port], target: &Name, address: Ipv4Addr| {
             for port in ports.iter().filter(|port| is_wanted(port)) {
-                let srv = Data::Srv { port: port.number, target: target.clone() };
+                let srv = RData::SRV(rdata::SRV::new(0, 100, port.number, target.clone()));
                 found.answers.push(record(name, srv));
             }
-            found.additionals.push(record(target, Data::A(address)));
+            found.additionals.push(record(target, RData::A(address.into())));
         };
         if let Some(address) = address {
             add(&ports_of(service), &own, address);
@@ -196,7 +203,7 @@ impl Zone {
                 ready(&slices, |slice, address, it| Some((address, host_of(it, address), slice)));
             hosts.dedup_by(|one, before| (one.0, &one.1) == (before.0, &before.1));
             for (address, host, slice) in hosts {
-                let Some(target) = own.below(&host) else { continue };
+                let Some(target) = child(&own, &host) else { continue };
                 add(ports.get(slice).map_or(&[], Vec::as_slice), &target, address);
             }
         }
@@ -207,7 +214,7 @@ impl Zone {
     }
 
     fn name_of_service(&self, key: &Key) -> Option<Name> {
-        self.domain.below("svc")?.below(&key.namespace)?.below(&key.name)
+        child(&child(&child(&self.domain, "svc")?, &key.namespace)?, &key.name)
     }
 
     /// The way back from an address of a service, or of an endpoint with a name of its own.
@@ -222,9 +229,9 @@ impl Zone {
         let services = services.iter().filter_map(|it| self.name_of_service(&Key::of(&**it)));
         let mut names: Vec<Name> = services.collect();
         for (key, host) in self.directory.hosts_at(&address) {
-            names.extend(self.name_of_service(&key).and_then(|service| service.below(&host)));
+            names.extend(self.name_of_service(&key).and_then(|service| child(&service, &host)));
         }
-        let pointers = names.into_iter().map(|to| record(name, Data::Ptr(to)));
+        let pointers = names.into_iter().map(|to| record(name, RData::PTR(rdata::PTR(to))));
         Some(Found::with(pointers.collect())).filter(|found| !found.answers.is_empty())
     }
 }
@@ -273,15 +280,25 @@ fn host_of(endpoint: &Endpoint, address: Ipv4Addr) -> String {
     own.map_or_else(|| address.to_string().replace('.', "-"), |it| it.to_ascii_lowercase())
 }
 
-fn addresses(name: &Name, asked: u16, all: impl IntoIterator<Item = Ipv4Addr>) -> Found {
-    if !matches!(asked, kind::A | kind::ANY) {
+fn addresses(name: &Name, asked: RecordType, all: impl IntoIterator<Item = Ipv4Addr>) -> Found {
+    if !matches!(asked, RecordType::A | RecordType::ANY) {
         return Found::nothing();
     }
-    Found::with(all.into_iter().map(|address| record(name, Data::A(address))).collect())
+    Found::with(all.into_iter().map(|address| record(name, RData::A(address.into()))).collect())
 }
 
-fn record(name: &Name, data: Data) -> Record {
-    Record { name: name.clone(), ttl: TTL, data }
+fn record(name: &Name, data: RData) -> Record {
+    Record::from_rdata(name.clone(), TTL, data)
+}
+
+/// The name `label` below `parent`, unless it is too long.
+fn child(parent: &Name, label: &str) -> Option<Name> {
+    parent.prepend_label(label.as_bytes()).ok()
+}
+
+/// The labels of a name in lower case.
+fn words(name: &Name) -> Vec<String> {
+    name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
 }
 
 #[cfg(test)]
@@ -312,26 +329,21 @@ mod tests {
     }
 
     /// What is answered, as short lines; `-`: no such name; `?`: others are asked.
-    fn ask(zone: &Zone, name: &str, asked: u16) -> Vec<String> {
-        let Some(found) = zone.find(&Name::parse(name).unwrap(), asked) else {
+    fn ask(zone: &Zone, name: &str, asked: RecordType) -> Vec<String> {
+        let Some(found) = zone.find(&parse_name(name).unwrap(), asked) else {
             return vec!["?".to_owned()];
         };
         assert!(found.exists || found.answers.is_empty());
         let lines = found.answers.iter().map(|record| {
-            assert_eq!(record.name.to_string(), name);
-            match &record.data {
-                Data::A(address) => address.to_string(),
-                Data::Srv { port, target } => format!("{port} {target}"),
-                Data::Cname(name) | Data::Ptr(name) => name.to_string(),
-                other => format!("{other:?}"),
-            }
+            assert_eq!(record.name.to_ascii(), name);
+            record.data.to_string()
         });
         if found.exists { lines.collect() } else { vec!["-".to_owned()] }
     }
 
     #[test]
     fn names_mean_what_the_specification_says() {
-        use super::kind::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
+        use RecordType::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
         let zone = zone();
         let none: &[&str] = &[];
         for (name, kind, wanted) in [
@@ -342,7 +354,7 @@ mod tests {
             ("a.svc.cluster.local.", A, none),
             ("nowhere.svc.cluster.local.", A, &["-"]),
             ("x.cluster.local.", A, &["-"]),
-            ("_http._tcp.web.a.svc.cluster.local.", SRV, &["80 web.a.svc.cluster.local."]),
+            ("_http._tcp.web.a.svc.cluster.local.", SRV, &["0 100 80 web.a.svc.cluster.local."]),
             ("_http._udp.web.a.svc.cluster.local.", SRV, &["-"]),
             ("_http._tcp.web.a.svc.cluster.local.", A, none),
             ("db.a.svc.cluster.local.", A, &["172.16.0.2", "172.16.0.3"]),
@@ -352,14 +364,17 @@ mod tests {
             (
                 "_sql._tcp.db.a.svc.cluster.local.",
                 SRV,
-                &["5432 db-0.db.a.svc.cluster.local.", "5432 172-16-0-3.db.a.svc.cluster.local."],
+                &[
+                    "0 100 5432 db-0.db.a.svc.cluster.local.",
+                    "0 100 5432 172-16-0-3.db.a.svc.cluster.local.",
+                ],
             ),
             ("empty.a.svc.cluster.local.", A, &["-"]),
             ("far.a.svc.cluster.local.", CNAME, &["example.org."]),
             ("far.a.svc.cluster.local.", A, &["example.org."]),
             ("172-16-9-9.a.pod.cluster.local.", A, &["172.16.9.9"]),
             ("nonsense.a.pod.cluster.local.", A, &["-"]),
-            ("dns-version.cluster.local.", TXT, &["Txt(\"1.1.0\")"]),
+            ("dns-version.cluster.local.", TXT, &["1.1.0"]),
             ("7.0.96.10.in-addr.arpa.", PTR, &["web.a.svc.cluster.local."]),
             ("2.0.16.172.in-addr.arpa.", PTR, &["db-0.db.a.svc.cluster.local."]),
             ("3.0.16.172.in-addr.arpa.", PTR, &["?"]),
@@ -367,7 +382,7 @@ mod tests {
         ] {
             assert_eq!(ask(&zone, name, kind), wanted, "{name} {kind}");
         }
-        let far = zone.find(&Name::parse("far.a.svc.cluster.local").unwrap(), A).unwrap();
+        let far = zone.find(&parse_name("far.a.svc.cluster.local").unwrap(), A).unwrap();
         assert_eq!(far.alias.unwrap().to_string(), "example.org.");
         assert_eq!(ask(&zone, "cluster.local.", SOA).len(), 1);
     }
