@@ -165,6 +165,14 @@ impl<K: Resource + 'static> Cache<K> {
         index.entries.get(value).map(|found| found.values().cloned().collect()).unwrap_or_default()
     }
 
+    /// Whether the index `name` has a value that starts with `prefix`.
+    pub fn has_index_prefix(&self, name: &str, prefix: &str) -> bool {
+        let inner = self.inner.read();
+        let index = inner.indexes.iter().find(|index| index.name == name);
+        let first = index.and_then(|index| index.entries.range(prefix.to_owned()..).next());
+        first.is_some_and(|(value, _)| value.starts_with(prefix))
+    }
+
     /// How many objects there are.
     pub fn len(&self) -> usize {
         self.inner.read().objects.len()

@@ -274,6 +274,9 @@ impl Watched for ResourceQuota {
 
 impl Watched for Service {
     const NAME: &'static str = "controllers-services";
+
+    const INDEXES: &'static [(&'static str, IndexFn<Self>)] =
+        &[("selector", crate::service::selector_index)];
 }
 
 impl Watched for Endpoints {

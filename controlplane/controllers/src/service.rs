@@ -98,6 +98,28 @@ pub(crate) fn labels_with(service: &Service, extra: &[(&str, &str)]) -> BTreeMap
     labels
 }
 
+/// The index `selector`: a Service's namespace and selector, sorted, each part followed by a space.
+pub(crate) fn selector_index(service: &Service) -> Vec<String> {
+    let Some(selector) = selector_of(service) else { return Vec::new() };
+    let labels: Vec<_> = selector.iter().map(|(key, value)| format!("{key}={value} ")).collect();
+    vec![format!("{} {}", Key::of(service).namespace, labels.concat())]
+}
+
+/// The Services that select `pod`. The index is walked like a trie, along the pod's labels only, so
+/// other Services cost nothing even if they share a label.
+fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
+    let mut found = Vec::new();
+    let mut prefixes = vec![format!("{} ", Key::of(pod).namespace)];
+    for (key, value) in pod.metadata.labels.iter().flatten() {
+        let longer: Vec<_> = prefixes.iter().map(|it| format!("{it}{key}={value} ")).collect();
+        for path in longer.into_iter().filter(|it| services.has_index_prefix("selector", it)) {
+            found.extend(services.indexed("selector", &path));
+            prefixes.push(path);
+        }
+    }
+    found
+}
+
 /// Wakes the Services a changed pod concerns: those that selected it before or select it now.
 pub(crate) fn wake_on_pods(
     pods: &Cache<Pod>,
@@ -110,9 +132,8 @@ pub(crate) fn wake_on_pods(
         if shown(&change.old) == shown(&change.new) {
             return;
         }
-        for service in services.in_namespace(&Key::of(change.latest().as_ref()).namespace) {
-            let concerned = [&change.old, &change.new].into_iter().flatten();
-            if concerned.into_iter().any(|pod| selects(&service, pod)) {
+        for pod in [&change.old, &change.new].into_iter().flatten() {
+            for service in selecting(&services, pod) {
                 queue.add(Key::of(service.as_ref()));
             }
         }
@@ -137,6 +158,30 @@ fn shown(pod: &Pod) -> Shown {
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+
+    #[test]
+    fn the_index_finds_exactly_the_services_that_select_a_pod() {
+        // Every combination of three labels that are absent or have one of two values.
+        let labels = |number: usize| -> BTreeMap<&str, &str> {
+            let digits = [("a", number % 3), ("ab", number / 3 % 3), ("c", number / 9)];
+            digits.into_iter().filter_map(|(key, n)| Some((key, *["", "x"].get(n)?))).collect()
+        };
+        let services = Cache::<Service>::new(&[("selector", selector_index)]);
+        for (namespace, number) in (0..27).flat_map(|number| [("n", number), ("n2", number)]) {
+            let metadata = json!({"namespace": namespace, "name": number.to_string()});
+            let service = json!({"metadata": metadata, "spec": {"selector": labels(number)}});
+            services.upsert(serde_json::from_value(service).unwrap());
+        }
+        for number in 0..27 {
+            let pod = json!({"metadata": {"namespace": "n", "labels": labels(number)}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let (mut found, mut expected) =
+                (selecting(&services, &pod), services.in_namespace("n"));
+            found.sort_by_key(|it| Key::of(&**it));
+            expected.retain(|it| selects(it, &pod));
+            assert_eq!(found, expected);
+        }
+    }
 
     #[test]
     fn which_port_of_the_pod_is_meant() {

@@ -56,12 +56,11 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
         view.services.iter().filter(|service| is_ours(service)).collect();
     // Whoever has an address is asked before those who want one.
     let mut taken: BTreeSet<Ipv4Addr> = view.services.iter().flat_map(|it| shown(it)).collect();
-    let mut kept = BTreeMap::new();
+    let (mut kept, mut kept_addresses) = (BTreeMap::new(), BTreeSet::new());
     for service in &ours {
         let Some(address) = shown(service).first().copied() else { continue };
         let allowed = pools.iter().find(|pool| may_have(service, pool, address));
-        let is_second = kept.values().any(|(other, _)| *other == address);
-        if let Some(pool) = allowed.filter(|_| !is_second) {
+        if let Some(pool) = allowed.filter(|_| kept_addresses.insert(address)) {
             kept.insert(Key::of(&***service), (address, pool.clone()));
         }
     }
