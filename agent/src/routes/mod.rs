@@ -91,8 +91,11 @@ impl Routes {
     async fn set(&self, wanted: &BTreeMap<Ipv4Addr, (Cidr, Ipv4Addr)>) -> Result<(), Error> {
         let mut peers = Vec::new();
         for (pods, address) in wanted.values() {
-            let way = way_to(*address).await?;
-            peers.push(Peer { pods: *pods, address: *address, way });
+            match way_to(*address).await {
+                Ok(way) => peers.push(Peer { pods: *pods, address: *address, way }),
+                // The other nodes still need their routes.
+                Err(error) => tracing::warn!(%error, %address, "no route to a node"),
+            }
         }
         if peers.iter().any(|peer| peer.way == Way::Tunnel) {
             self.make_tunnel().await?;
@@ -160,10 +163,10 @@ async fn ip_json(arguments: &[&str]) -> Result<Value, Error> {
     serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))
 }
 
-/// Runs many commands of one program at once.
+/// Runs many commands of one program at once. One that fails does not stop the others.
 async fn batch(program: &'static str, lines: &str) -> Result<(), Error> {
     if lines.is_empty() {
         return Ok(());
     }
-    crate::command::with_input(program, &["-batch", "-"], lines).await
+    crate::command::with_input(program, &["-force", "-batch", "-"], lines).await
 }
