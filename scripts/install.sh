@@ -2,7 +2,7 @@
 # Installs the Debian packages that are missing: `install.sh build|run|lint|test ...`.
 set -euo pipefail
 declare -A packages=(
-    [network]="socat bind9-dnsutils redis-server"
+    [network]="socat bind9-dnsutils dnsmasq-base redis-server"
     [figures]="iperf3 dnsperf"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static curl"

@@ -80,7 +80,7 @@ impl Balancers {
     }
 
     fn wanted(&self) -> BTreeSet<Ipv4Addr> {
-        let services = self.directory.services.all();
+        let services = self.directory.announced_by(&self.node);
         services.iter().flat_map(|service| announced(service, &self.node)).collect()
     }
 

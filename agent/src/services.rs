@@ -10,6 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_base::tasks::Shutdown;
+use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -19,8 +20,10 @@ use tokio::sync::Notify;
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The index of slices by their service.
 const BY_SERVICE: &str = "service";
-/// The index of services by their own address, and of slices by the endpoints that have a hostname.
+/// The index of services by their own address, and of slices by their endpoints' addresses.
 const BY_ADDRESS: &str = "address";
+/// The index of services by the node that announces their load balancer address.
+const BY_ANNOUNCER: &str = "announcer";
 
 /// Services and endpoints of the whole cluster.
 #[derive(Clone, Debug)]
@@ -42,8 +45,10 @@ impl Directory {
     /// Empty, and nobody fills it.
     pub(crate) fn new() -> Self {
         let by_service: IndexFn<EndpointSlice> = service_as_text;
-        let slices = Cache::new(&[(BY_SERVICE, by_service), (BY_ADDRESS, addresses_of_hosts)]);
-        Self { services: Cache::new(&[(BY_ADDRESS, address_of)]), slices }
+        let slices = Cache::new(&[(BY_SERVICE, by_service), (BY_ADDRESS, addresses_of_endpoints)]);
+        let by_address: IndexFn<Service> = address_of;
+        let services = Cache::new(&[(BY_ADDRESS, by_address), (BY_ANNOUNCER, announcer_of)]);
+        Self { services, slices }
     }
 
     /// Keeps it up to date until the shutdown.
@@ -87,17 +92,15 @@ impl Directory {
         self.services.indexed(BY_ADDRESS, address)
     }
 
-    /// The endpoints at this address that have a hostname: it and their service.
-    pub(crate) fn hosts_at(&self, address: &str) -> Vec<(Key, String)> {
-        let slices = self.slices.indexed(BY_ADDRESS, address);
-        let hosts = slices.iter().filter_map(|slice| {
-            let mut endpoints = slice.endpoints.iter().flatten();
-            let endpoint = endpoints.find(|it| {
-                it.hostname.is_some() && it.addresses.first().is_some_and(|it| it == address)
-            })?;
-            Some((service_of(slice)?, endpoint.hostname.clone()?))
-        });
-        hosts.collect()
+    /// The services whose annotation names this node as their announcer.
+    pub(crate) fn announced_by(&self, node: &str) -> Vec<Arc<Service>> {
+        self.services.indexed(BY_ANNOUNCER, node)
+    }
+
+    /// The slices that have an endpoint at this address, each with its service.
+    pub(crate) fn slices_at(&self, address: &str) -> Vec<(Key, Arc<EndpointSlice>)> {
+        let slices = self.slices.indexed(BY_ADDRESS, address).into_iter();
+        slices.filter_map(|slice| Some((service_of(&slice)?, slice))).collect()
     }
 }
 
@@ -110,8 +113,12 @@ fn address_of(service: &Service) -> Vec<String> {
     address.into_iter().filter(|it| !it.is_empty() && it != "None").collect()
 }
 
-fn addresses_of_hosts(slice: &EndpointSlice) -> Vec<String> {
-    let endpoints = slice.endpoints.iter().flatten().filter(|it| it.hostname.is_some());
+fn announcer_of(service: &Service) -> Vec<String> {
+    service.metadata.annotations.iter().filter_map(|all| all.get(ANNOUNCED_BY).cloned()).collect()
+}
+
+fn addresses_of_endpoints(slice: &EndpointSlice) -> Vec<String> {
+    let endpoints = slice.endpoints.iter().flatten();
     endpoints.filter_map(|it| it.addresses.first().cloned()).collect()
 }
 

@@ -89,10 +89,10 @@ impl Zone {
         let inside: Vec<&str> = inside.iter().map(String::as_str).collect();
         Some(match *inside.as_slice() {
             [] if asked == RecordType::SOA => Found::with(vec![self.authority()]),
-            ["dns-version"] if asked == RecordType::TXT => Found::with(vec![record(
-                name,
-                RData::TXT(rdata::TXT::new(vec![VERSION.to_owned()])),
-            )]),
+            ["dns-version"] if asked == RecordType::TXT => {
+                let version = rdata::TXT::try_new([VERSION.as_bytes()].into_iter()).ok()?;
+                Found::with(vec![record(name, RData::TXT(version))])
+            }
             [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::nothing(),
             // With "there is nothing" for any word, musl would end its search before the right domain.
             [namespace, "svc"] => {
@@ -217,20 +217,29 @@ impl Zone {
         child(&child(&child(&self.domain, "svc")?, &key.namespace)?, &key.name)
     }
 
-    /// The way back from an address of a service, or of an endpoint with a name of its own.
+    /// The way back from an address of a service, or of a ready endpoint.
     fn name_of(&self, name: &Name, words: &[String]) -> Option<Found> {
         let [bytes @ .., arpa, root] = words else { return None };
         let [d, c, b, a] = bytes else { return None };
         let address = format!("{a}.{b}.{c}.{d}");
-        if arpa != "in-addr" || root != "arpa" || address.parse::<Ipv4Addr>().is_err() {
+        if arpa != "in-addr" || root != "arpa" {
             return None;
         }
         let services = self.directory.services_at(&address);
         let services = services.iter().filter_map(|it| self.name_of_service(&Key::of(&**it)));
         let mut names: Vec<Name> = services.collect();
-        for (key, host) in self.directory.hosts_at(&address) {
-            names.extend(self.name_of_service(&key).and_then(|service| child(&service, &host)));
+        let ip: Ipv4Addr = address.parse().ok()?;
+        let mut hosts = Vec::new();
+        for (key, slice) in self.directory.slices_at(&address) {
+            let Some(service) = self.name_of_service(&key) else { continue };
+            hosts.extend(ready(&[slice], |_, at, it| {
+                let host = (at == ip).then(|| host_of(it, at))?;
+                Some((it.hostname.is_some(), child(&service, &host)?))
+            }));
         }
+        // Clients use one name only, so a pod's own hostname hides those made from its address.
+        let has_own = hosts.iter().any(|(is_own, _)| *is_own);
+        names.extend(hosts.into_iter().filter(|it| it.0 == has_own).map(|(_, name)| name));
         let pointers = names.into_iter().map(|to| record(name, RData::PTR(rdata::PTR(to))));
         Some(Found::with(pointers.collect())).filter(|found| !found.answers.is_empty())
     }
@@ -377,7 +386,8 @@ mod tests {
             ("dns-version.cluster.local.", TXT, &["1.1.0"]),
             ("7.0.96.10.in-addr.arpa.", PTR, &["web.a.svc.cluster.local."]),
             ("2.0.16.172.in-addr.arpa.", PTR, &["db-0.db.a.svc.cluster.local."]),
-            ("3.0.16.172.in-addr.arpa.", PTR, &["?"]),
+            ("3.0.16.172.in-addr.arpa.", PTR, &["172-16-0-3.db.a.svc.cluster.local."]),
+            ("4.0.16.172.in-addr.arpa.", PTR, &["?"]),
             ("example.org.", A, &["?"]),
         ] {
             assert_eq!(ask(&zone, name, kind), wanted, "{name} {kind}");

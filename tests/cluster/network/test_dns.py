@@ -2,13 +2,15 @@
 
 import contextlib
 import json
+import os
 import socket
 import socketserver
 import threading
+from pathlib import Path
 
 import pytest
 
-from harness import conformance, container, eventually, lab, pod
+from harness import conformance, container, eventually, images, lab, pod, serial
 from harness.network import endpoint_slice, expose, image, namespace_thread, start
 
 CLUSTER_DNS = "10.96.0.10"
@@ -101,6 +103,7 @@ def test_a_headless_service_from_no_endpoints_to_more_than_fit_a_datagram(api):
     addresses = [f"192.0.2.{last}" for last in range(1, 201)]
     api.endpointslices.create(endpoint_slice("many", "many", addresses))
     expect(api, "many", *addresses)
+    expect(api, "-x 192.0.2.200", f"192-0-2-200.many.{api.namespace}.svc.cluster.local.")
 
 
 class Corporate(socketserver.BaseRequestHandler):
@@ -140,3 +143,79 @@ def test_one_client_cannot_take_all_connections(api):
             api.exec("client", "dig +tcp +short +tries=1 kubernetes.default.svc.cluster.local")
             == "10.96.0.1\n"
         )
+
+
+@contextlib.contextmanager
+def deployed_dns(api, server, **spec):
+    """Runs a Deployment of two DNS servers behind the Service `kube-dns`."""
+    system, labels = api.within("kube-system"), {"k8s-app": "kube-dns"}
+    template = {
+        "metadata": {"labels": labels},
+        "spec": pod("dns", server, dnsPolicy="Default", **spec)["spec"],
+    }
+    deployment = {"replicas": 2, "selector": {"matchLabels": labels}, "template": template}
+    system.deployments.create({"metadata": {"name": "coredns"}, "spec": deployment})
+    try:
+        system.deployments.wait_condition("coredns", "Available")
+        yield
+    finally:
+        system.deployments.delete("coredns")
+        eventually(lambda: not system.pods.list(labelSelector="k8s-app=kube-dns"))
+
+
+@serial
+def test_o9_a_dns_deployment_takes_over_and_the_agents_take_back(api, kubectl):
+    assert CLUSTER_DNS in kubectl("get service kube-dns -n kube-system")
+    # From one source port: conntrack must not keep the flow on the previous server.
+    query = "+notcp +time=1 -b 0.0.0.0#5300 kubernetes.default.svc.cluster.local."
+    expect(api, query, "10.96.0.1")
+    script = "dnsmasq -dRh --address=/cluster.local/192.0.2.9"
+    with deployed_dns(api, container(script, image=image("dnsmasq"))):
+        expect(api, query, "192.0.2.9")
+    expect(api, query, "10.96.0.1")
+
+
+@serial
+@pytest.mark.skipif("COREDNS" not in os.environ, reason="COREDNS does not name the program")
+def test_o9_coredns_gives_the_same_answers(api, ip, kubectl):
+    address, domain = expose(api, "plain", selector=None)["clusterIP"], f"{api.namespace}.svc.cluster.local"
+    expose(api, "alias", type="ExternalName", externalName=f"plain.{domain}")
+    expose(api, "empty", clusterIP="None", selector=None)
+    expect(api, "alias first.peers", f"plain.{domain}.", address, ip)
+    hosts = ["plain", "peers", "first.peers", "alias", "empty", "missing"]
+    queries = [f"{host}.{domain} {kind}" for host in hosts for kind in ("A", "AAAA")]
+    # CoreDNS 1.8 leaves out the CNAME here.
+    queries.remove(f"alias.{domain} AAAA")
+    queries += [f"_http._{over}.{host}.{domain} SRV" for host in hosts[:2] for over in ("tcp", "udp")]
+    queries += [
+        f"-x {address}",
+        f"-x {ip}",
+        "1-2-3-4.default.pod.cluster.local",
+        "dns-version.cluster.local TXT",
+    ]
+
+    def answers():
+        script = "dig +noall +comments +answer +nottlid {} | grep -oE '^[^;].*|status: [A-Z]+' | sort"
+        return {query: api.exec("client", script.format(query)).split() for query in queries}
+
+    own, system = answers(), api.within("kube-system")
+    role = {
+        "verbs": ["list", "watch", "get"],
+        "apiGroups": ["*"],
+        "resources": ["services", "endpoints", "endpointslices", "namespaces"],
+    }
+    system.serviceaccounts.create({"metadata": {"name": "coredns"}})
+    api.clusterroles.create({"metadata": {"name": "coredns"}, "rules": [role]})
+    kubectl("create clusterrolebinding coredns --clusterrole=coredns --serviceaccount=kube-system:coredns")
+    files = {
+        "bin/coredns": Path(os.environ["COREDNS"]).read_bytes(),
+        "Corefile": b". {\nchaos CoreDNS\nkubernetes cluster.local in-addr.arpa {\npods insecure\n}\n}\n",
+    }
+    server = container("coredns", image=images.push("coredns:1", files))
+    try:
+        with deployed_dns(api, server, serviceAccountName="coredns"):
+            expect(api, "version.bind. CH TXT", '"CoreDNS"')
+            expect(api, "plain", address)
+            assert answers() == own
+    finally:
+        kubectl("delete clusterrolebinding,serviceaccount coredns -n kube-system")
