@@ -237,6 +237,10 @@ fn guard_network(
     tasks::spawn("load-balancers", balancers.run(shutdown.clone()));
 }
 
+fn dns_service(config: &Config) -> Option<Ipv4Addr> {
+    config.cluster_dns.iter().find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })
+}
+
 /// Starts the server for the cluster's names: the service address at which it is known, and its port.
 fn names(
     config: &Config,
@@ -245,9 +249,7 @@ fn names(
     directory: &Directory,
     shutdown: &Shutdown,
 ) -> Option<(Ipv4Addr, u16)> {
-    let mut addresses = config.cluster_dns.iter();
-    let service =
-        addresses.find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })?;
+    let service = dns_service(config)?;
     match Sockets::open(&paths.id, address) {
         Ok(sockets) => {
             let port = sockets.port;
@@ -299,7 +301,9 @@ fn shared(
         host: host.clone(),
         stats: Stats::default(),
         orders: Orders::default(),
-        isolation: config.owns_network().then(|| Isolation::new(&facts.name, paths)),
+        isolation: config
+            .owns_network()
+            .then(|| Isolation::new(&facts.name, paths, dns_service(config))),
     })
 }
 

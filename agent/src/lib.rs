@@ -20,6 +20,7 @@ pub mod eviction;
 pub mod hollow;
 pub mod image;
 pub mod limits;
+mod nft;
 pub mod node;
 pub mod pod;
 pub mod policies;

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::Paths;
 use crate::Error;
+use crate::nft::nft;
 
 /// An IPv4 range in CIDR notation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,18 +109,31 @@ async fn masquerade(paths: &Paths, pods: Cidr, cluster: Option<Cidr>) -> Result<
            }}\n\
          }}\n"
     );
-    nft(&rules).await
+    nft(&rules).await?;
+    // The pod network is IPv4, but pods have link-local IPv6 addresses, which no NetworkPolicy covers.
+    let rules = format!(
+        "add table ip6 {table}\nflush table ip6 {table}\ntable ip6 {table} {{\n\
+           chain link-local {{\n\
+             type filter hook prerouting priority -300; policy accept;\n\
+             iifname \"{bridge}\" drop\n\
+           }}\n\
+         }}\n"
+    );
+    if has_ipv6() { nft(&rules).await } else { Ok(()) }
 }
 
-/// Removes the table; one that is not there is fine.
+fn has_ipv6() -> bool {
+    std::path::Path::new("/proc/sys/net/ipv6").exists()
+}
+
+/// Removes the tables; one that is not there is fine.
 pub(super) async fn remove_masquerade(paths: &Paths) -> Result<(), Error> {
     let table = paths.nft_table();
     // Adding first makes the deletion succeed whether or not the table was there.
+    if has_ipv6() {
+        nft(&format!("add table ip6 {table}\ndelete table ip6 {table}\n")).await?;
+    }
     nft(&format!("add table ip {table}\ndelete table ip {table}\n")).await
-}
-
-async fn nft(rules: &str) -> Result<(), Error> {
-    crate::command::with_input("nft", &["-f", "-"], rules).await
 }
 
 #[cfg(test)]

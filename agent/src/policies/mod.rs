@@ -37,8 +37,8 @@ use self::plan::{Rules, World, plan};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
 use crate::Error;
-use crate::command::with_input;
 use crate::containerd::Paths;
+use crate::nft::nft;
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -58,6 +58,8 @@ pub struct Isolation {
     node: String,
     started: Instant,
     table: String,
+    /// The service address of the cluster DNS.
+    dns: Option<Ipv4Addr>,
     policies: Arc<Cache<NetworkPolicy>>,
     pods: Arc<Cache<SeenPod>>,
     namespaces: Arc<Cache<Namespace>>,
@@ -72,11 +74,12 @@ pub struct Isolation {
 // === impl Isolation ===
 
 impl Isolation {
-    pub(crate) fn new(node: &str, paths: &Paths) -> Arc<Self> {
+    pub(crate) fn new(node: &str, paths: &Paths, dns: Option<Ipv4Addr>) -> Arc<Self> {
         Arc::new(Self {
             node: node.to_owned(),
             started: clock::now(),
             table: table_name(paths),
+            dns,
             policies: Cache::new(&[]),
             pods: Cache::new(&[]),
             namespaces: Cache::new(&[]),
@@ -163,7 +166,7 @@ impl Isolation {
                 (rules, anew) = (None, began + ANEW_EVERY);
             }
             let this = self.clone();
-            let wanted = tasks::blocking(move || this.rules()).await.unwrap_or_default();
+            let Ok(wanted) = tasks::blocking(move || this.rules()).await else { return };
             let mut due = anew;
             match self.write(rules.take(), &wanted, &mut leftovers).await {
                 Ok(()) => {
@@ -204,7 +207,7 @@ impl Isolation {
         starting.retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         self.starting.lock().retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         pods.extend(starting.into_values().map(|(_, member)| member));
-        plan(&World { policies, namespaces: self.namespaces.all(), pods })
+        plan(&World { policies, namespaces: self.namespaces.all(), pods, dns: self.dns })
     }
 
     /// Tells the kernel. `old`: what it has; none: nobody knows.
@@ -242,11 +245,4 @@ pub(crate) async fn remove(paths: &Paths) -> Result<(), Error> {
 
 fn table_name(paths: &Paths) -> String {
     format!("{}-policies", paths.nft_table())
-}
-
-async fn nft(commands: &str) -> Result<(), Error> {
-    if commands.is_empty() {
-        return Ok(());
-    }
-    with_input("nft", &["-f", "-"], commands).await
 }

@@ -44,6 +44,8 @@ pub(super) struct World {
     pub(super) policies: Vec<std::sync::Arc<NetworkPolicy>>,
     pub(super) namespaces: Vec<std::sync::Arc<Namespace>>,
     pub(super) pods: Vec<Member>,
+    /// The service address of the cluster DNS.
+    pub(super) dns: Option<Ipv4Addr>,
 }
 
 /// A policy, read once.
@@ -169,6 +171,9 @@ impl Writer<'_> {
         pod: &Member,
         chain: &mut Vec<String>,
     ) {
+        if way == Way::Egress {
+            chain.extend(self.accept_dns(namespace, rule, pod));
+        }
         if rule.peers.is_empty() {
             chain.extend(self.accept(way, namespace, None, rule.ports, pod));
         }
@@ -187,6 +192,27 @@ impl Writer<'_> {
                 }
             }
         }
+    }
+
+    /// The rules that accept queries to the agent's DNS server, if `rule` would allow them to CoreDNS.
+    fn accept_dns(&self, namespace: &str, rule: &Allowed<'_>, pod: &Member) -> Vec<String> {
+        let Some(service) = self.world.dns else { return Vec::new() };
+        let labels = [("k8s-app".to_owned(), "kube-dns".to_owned())].into();
+        let server = [Member { namespace: "kube-system".to_owned(), labels, ..Member::default() }];
+        let is_server = |peer: &NetworkPolicyPeer| match &peer.ip_block {
+            // The pod's own address stands for the pod network, where CoreDNS would be.
+            Some(block) => pod.address.into_iter().chain([service]).any(|it| covers(block, it)),
+            None => self.members(&server, namespace, peer).is_some_and(|it| !it.is_empty()),
+        };
+        if !rule.peers.is_empty() && !rule.peers.iter().any(is_server) {
+            return Vec::new();
+        }
+        let query = format!("ct original ip daddr {service} fib daddr type local");
+        let is_open = |over: &&str| {
+            rule.ports.is_empty() || rule.ports.iter().any(|it| is_dns_port(it, over))
+        };
+        let open = ["udp", "tcp"].into_iter().filter(is_open);
+        open.map(|over| format!("meta l4proto {over} {query} accept")).collect()
     }
 
     /// The rules that accept what goes to these ports.
@@ -245,7 +271,7 @@ impl Writer<'_> {
         }
         let set = format!("peers/{}", digest(&peer_id(namespace, peer)));
         if !self.rules.sets.contains_key(&set) {
-            let members = self.members(namespace, peer)?;
+            let members = self.members(&self.world.pods, namespace, peer)?;
             let elements = members.iter().filter_map(|it| it.address).map(|it| it.to_string());
             let elements = elements.collect();
             self.rules.sets.insert(set.clone(), (false, elements));
@@ -267,7 +293,9 @@ impl Writer<'_> {
             return set;
         }
         let members = match peer {
-            Some(peer) if peer.ip_block.is_none() => self.members(namespace, peer),
+            Some(peer) if peer.ip_block.is_none() => {
+                self.members(&self.world.pods, namespace, peer)
+            }
             _ => Some(self.world.pods.iter().collect()),
         };
         let elements = members.into_iter().flatten().flat_map(|pod| {
@@ -279,8 +307,13 @@ impl Writer<'_> {
         set
     }
 
-    /// The pods that a peer means.
-    fn members(&self, namespace: &str, peer: &NetworkPolicyPeer) -> Option<Vec<&Member>> {
+    /// Those of `all` that a peer means.
+    fn members<'m>(
+        &self,
+        all: &'m [Member],
+        namespace: &str,
+        peer: &NetworkPolicyPeer,
+    ) -> Option<Vec<&'m Member>> {
         let pods = selector(peer.pod_selector.as_ref())?;
         let spaces = peer.namespace_selector.as_ref();
         let spaces = spaces.map(|it| selector(Some(it))).map_or(Some(None), |it| it.map(Some))?;
@@ -291,8 +324,7 @@ impl Writer<'_> {
                 labels.is_some_and(|labels| selector.matches(labels))
             }
         };
-        let all = self.world.pods.iter();
-        Some(all.filter(|pod| is_in(pod) && pods.matches(&pod.labels)).collect())
+        Some(all.iter().filter(|pod| is_in(pod) && pods.matches(&pod.labels)).collect())
     }
 
     /// A chain that all who say the same have in common.
@@ -307,6 +339,26 @@ impl Writer<'_> {
 fn ranges(block: &IPBlock) -> Option<(Cidr, Vec<Cidr>)> {
     let except = block.except.iter().flatten().filter_map(|it| it.parse().ok()).collect();
     Some((block.cidr.parse().ok()?, except))
+}
+
+fn covers(block: &IPBlock, address: Ipv4Addr) -> bool {
+    ranges(block).is_some_and(|(range, except)| {
+        range.contains(address) && !except.iter().any(|it| it.contains(address))
+    })
+}
+
+/// Whether `port` includes the DNS port of the protocol `over`, by number or by CoreDNS' name for it.
+fn is_dns_port(port: &NetworkPolicyPort, over: &str) -> bool {
+    protocol(port.protocol.as_deref()) == Some(over)
+        && match &port.port {
+            None => true,
+            Some(IntOrString::Int(first)) => {
+                (*first..=port.end_port.unwrap_or(*first)).contains(&53)
+            }
+            Some(IntOrString::String(name)) => {
+                matches!((name.as_str(), over), ("dns", "udp") | ("dns-tcp", "tcp"))
+            }
+        }
 }
 
 /// Two peers with the same text mean the same pods.

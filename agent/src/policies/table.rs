@@ -1,6 +1,6 @@
 //! The table of policies, and what has to be told to `nft` when rules change.
 //!
-//! Owns: the two chains that the kernel calls, and the order of commands in a transaction. Pure. Rules
+//! Owns: the chains that the kernel calls, and the order of commands in a transaction. Pure. Rules
 //! look at the first packet of a connection; the node's own connections to its pods do not pass here,
 //! so its probes always arrive.
 
@@ -25,15 +25,20 @@ pub(super) fn whole(table: &str, rules: &Rules) -> String {
     }
     let _ = writeln!(text, "add table ip {table}");
     for way in Way::BOTH {
-        let (name, own) = (way.name(), way.own());
+        let _ = writeln!(text, "add map ip {table} {} {{ type ipv4_addr : verdict; }}", way.name());
+    }
+    // Before the node's own rules, which need not be asked then.
+    for (chain, hook, way) in [
+        ("from-pods", "forward priority -20", Way::Egress),
+        ("to-pods", "forward priority -10", Way::Ingress),
+        ("to-node", "input priority -20", Way::Egress),
+    ] {
+        let (map, own) = (way.name(), way.own());
         let _ = write!(
             text,
-            "add map ip {table} {name} {{ type ipv4_addr : verdict; }}\n\
-             add chain ip {table} {name} {{ type filter hook forward priority {}; policy accept; }}\n\
-             add rule ip {table} {name} ct state established,related accept\n\
-             add rule ip {table} {name} ip {own} vmap @{name}\n",
-            // Before the node's own rules, which need not be asked then.
-            if way == Way::Egress { -20 } else { -10 }
+            "add chain ip {table} {chain} {{ type filter hook {hook}; policy accept; }}\n\
+             add rule ip {table} {chain} ct state established,related accept\n\
+             add rule ip {table} {chain} ip {own} vmap @{map}\n"
         );
     }
     text + &change(table, &Rules::default(), rules)

@@ -31,7 +31,8 @@ fn world(policies: &[Value]) -> World {
     };
     World {
         policies: policies.iter().map(policy).collect(),
-        namespaces: ["a", "b"].map(namespace).to_vec(),
+        dns: None,
+        namespaces: ["a", "b", "kube-system"].map(namespace).to_vec(),
         pods: vec![
             pod("a", 2, "web", 80),
             pod("a", 3, "db", 5432),
@@ -146,7 +147,33 @@ fn a_pod_that_joins_a_set_costs_one_element() {
     assert_eq!(change("t", &new, &new), "");
 }
 
-/// In a network namespace of its own, which ends with the command.
+#[test]
+fn rules_written_for_coredns_open_the_built_in_dns() {
+    let system = json!({"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}});
+    let app = |name: &str| json!({"matchLabels": {"k8s-app": name}});
+    let internet = json!({"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8", "172.16.0.0/12"]});
+    for (rule, expected) in [
+        (json!({"ports": [{"protocol": "UDP", "port": 53}]}), "udp"),
+        (json!({"ports": [{"port": "dns-tcp"}]}), "tcp"),
+        (json!({"ports": [{"port": 1, "endPort": 100}]}), "tcp"),
+        (json!({"ports": [{"port": 443}, {"port": "dns"}]}), ""),
+        (json!({"to": [{"namespaceSelector": system}]}), "udp tcp"),
+        (json!({"to": [{"namespaceSelector": {}, "podSelector": app("kube-dns")}]}), "udp tcp"),
+        (json!({"to": [{"namespaceSelector": system, "podSelector": app("other")}]}), ""),
+        (json!({"to": [{"podSelector": {}}]}), ""),
+        (json!({"to": [{"ipBlock": {"cidr": "10.96.0.10/32"}}]}), "udp tcp"),
+        (json!({"to": [{"ipBlock": {"cidr": "172.16.0.0/16"}}]}), "udp tcp"),
+        (json!({"to": [{"ipBlock": internet}]}), ""),
+    ] {
+        let mut world = world(&[json!({"policyTypes": ["Egress"], "egress": [rule]})]);
+        world.dns = Some([10, 96, 0, 10].into());
+        let chain = chain(&plan(&world), "from-pods", 2);
+        let for_dns = chain.iter().filter(|it| it.contains("ct original ip daddr 10.96.0.10"));
+        let protocols: Vec<_> = for_dns.filter_map(|it| it.split(' ').nth(2)).collect();
+        assert_eq!(protocols.join(" "), expected, "{rule}");
+    }
+}
+
 #[test]
 fn the_kernel_takes_every_transaction() {
     let all = |app: &str, port: Value| {
@@ -169,25 +196,13 @@ fn the_kernel_takes_every_transaction() {
         leftovers.follow(&pair[0], &pair[1]);
     }
     transactions.push(leftovers.commands("t"));
-    let folder = tempfile::tempdir().unwrap();
-    let write = |(index, text): (usize, &String)| {
-        let file = folder.path().join(index.to_string());
-        std::fs::write(&file, text).unwrap();
-        file
-    };
-    let files: Vec<_> = transactions.iter().enumerate().map(write).collect();
-    let each = "for file; do nft -f $file || { cat $file; exit 1; }; done; nft list table ip t";
-    let mut command = std::process::Command::new("unshare");
-    command.args(["--map-root-user", "--net", "sh", "-c", each, "sh"]).args(files);
-    let output = command.output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{err}{out}");
+    let out = crate::nft::ruleset_after(&transactions);
     let chains: BTreeSet<&str> = out
         .lines()
         .filter_map(|line| line.trim().strip_prefix("chain ")?.strip_suffix(" {"))
         .collect();
     let last = steps.last().unwrap();
-    let wanted = last.chains.keys().map(String::as_str).chain(["to-pods", "from-pods"]).collect();
+    let wanted =
+        last.chains.keys().map(String::as_str).chain(["to-pods", "from-pods", "to-node"]).collect();
     assert_eq!(chains, wanted, "{out}");
 }

@@ -3,7 +3,7 @@
 import pytest
 
 from harness import eventually, lab
-from harness.network import HTTP, UDP, expect, expose, server, start, udp_reply
+from harness.network import HTTP, UDP, expect, expose, replies, server, start, udp_reply
 
 W1, W2 = lab.WORKERS
 
@@ -72,3 +72,32 @@ def test_egress_with_the_usual_rule_for_dns(api, world):
     )
     expect(api, "near", f"{world[1]['far']}:{HTTP}", "failed")
     expect(api, "near", "web", "web")
+
+
+def test_egress_covers_the_own_node_and_the_cluster_dns(api, world):
+    node = lab.ADDRESSES[W1]
+
+    def reaches():
+        script = f"timeout 3 wget -qO/dev/null {node}:10256/livez && echo node &"
+        script += "timeout 3 nslookup kubernetes.default.svc.cluster.local >/dev/null && echo dns; wait"
+        return set(api.exec("near", script).split())
+
+    eventually(lambda: reaches() == {"node", "dns"})
+    restrict(api, "client", egress=[], ingress=[])
+    eventually(lambda: reaches() == set())
+    # Probes still arrive.
+    assert lab.on(W1, f"curl -sSm30 {world[1]['near']}:{HTTP}") == "near\n"
+    restrict(api, "client", egress=[{"to": [{"ipBlock": {"cidr": f"{node}/32"}}]}])
+    eventually(lambda: reaches() == {"node"})
+
+
+def test_link_local_ipv6_is_no_way_around_a_policy(api, world):
+    restrict(api, "web", ingress=[])
+    show = "ip -6 address show dev eth0"
+    if "inet6" not in api.exec("web", show, check=False):
+        pytest.skip("this kernel has no IPv6")
+    eventually(lambda: "tentative" not in api.exec("web", show) + api.exec("near", show))
+    address = api.exec("web", show).split("inet6 ")[1].split("/")[0]
+    api.exec("web", "httpd -p [::]:8086 -h /tmp")
+    expect(api, "web", f"[{address}%eth0]:8086", "web")
+    assert replies(api, "near", f"[{address}%eth0]:8086") == {"failed"}
