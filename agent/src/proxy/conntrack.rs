@@ -1,4 +1,4 @@
-//! Makes the kernel forget UDP flows to endpoints that a service no longer has.
+//! Counts tracked connections, and deletes UDP flows to endpoints that a service no longer has.
 //!
 //! Owns: the few messages of `nf_conntrack_netlink` that this takes. Must not know: services. A
 //! newcomer's trap: rules decide about the first packet of a flow only; the kernel remembers the rest,
@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -31,6 +32,10 @@ const DONE: u16 = 3;
 const HEADER_BYTES: usize = 16;
 const FAMILY_BYTES: usize = 4;
 const UDP: u8 = 17;
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const STATUS: u16 = 3;
+const ASSURED: u32 = 1 << 2;
 
 /// One flow, by its first packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,30 +50,52 @@ struct Flow {
 /// Forgets the flows from `fronts` to whoever is not among their endpoints. An endpoint without an
 /// address stands for its port at every address.
 pub(super) fn forget(fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> Result<usize, Errno> {
-    let flags = SocketFlags::CLOEXEC;
-    let netfilter = Some(netlink::NETFILTER);
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, netfilter)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
-    send(&socket, &message(GET, REQUEST | DUMP, &[]), SendFlags::empty())?;
     let mut gone = Vec::new();
-    let mut piece = vec![0; PIECE_BYTES];
-    'list: loop {
-        let (length, _) = recv(&socket, &mut piece[..], RecvFlags::empty())?;
-        for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
-            match kind {
-                DONE => break 'list,
-                ERROR => return Err(Errno::IO),
-                _ => {}
-            }
-            let flow = body.get(FAMILY_BYTES..).and_then(flow);
-            gone.extend(flow.filter(|flow| is_stale(flow, fronts)));
-        }
-    }
+    let socket = dump(|entry| gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts))))?;
     for flow in &gone {
         // One that has ended meanwhile is as good; there is no answer to wait for.
         send(&socket, &message(DELETE, REQUEST, &flow.tuple), SendFlags::empty())?;
     }
     Ok(gone.len())
+}
+
+/// The number of assured connections that each address has opened. The others do not count: the kernel
+/// evicts them when it needs room, and their source may be forged.
+pub(super) fn count_by_client() -> Result<BTreeMap<Ipv4Addr, usize>, Errno> {
+    let mut clients = BTreeMap::new();
+    dump(|entry| {
+        if let Some(client) = assured_client(entry) {
+            *clients.entry(client).or_default() += 1;
+        }
+    })?;
+    Ok(clients)
+}
+
+fn assured_client(entry: &[u8]) -> Option<Ipv4Addr> {
+    let status = u32::from_be_bytes(attribute(entry, STATUS)?.try_into().ok()?);
+    let addresses = attribute(attribute(entry, ORIGINAL)?, 1)?;
+    let source: [u8; 4] = attribute(addresses, 1)?.try_into().ok()?;
+    (status & ASSURED != 0).then_some(source.into())
+}
+
+/// Visits the attributes of each IPv4 entry, and returns the socket for further requests.
+fn dump(mut visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
+    let flags = SocketFlags::CLOEXEC;
+    let netfilter = Some(netlink::NETFILTER);
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, netfilter)?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
+    send(&socket, &message(GET, REQUEST | DUMP, &[]), SendFlags::empty())?;
+    let mut piece = vec![0; PIECE_BYTES];
+    loop {
+        let (length, _) = recv(&socket, &mut piece[..], RecvFlags::empty())?;
+        for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
+            match kind {
+                DONE => return Ok(socket),
+                ERROR => return Err(Errno::IO),
+                _ => visit(body.get(FAMILY_BYTES..).unwrap_or_default()),
+            }
+        }
+    }
 }
 
 fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> bool {
@@ -128,8 +155,6 @@ fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
 
 /// A UDP flow, if it is one.
 fn flow(bytes: &[u8]) -> Option<Flow> {
-    const ORIGINAL: u16 = 1;
-    const REPLY: u16 = 2;
     let (_, original, tuple) = attributes(bytes).find(|(kind, _, _)| *kind == ORIGINAL)?;
     let reply = attribute(bytes, REPLY)?;
     let asked = end(original, false)?;

@@ -12,6 +12,9 @@ use crate::containerd::Paths;
 
 const ROUTE_LOOPBACK: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
 const FILTER_BRIDGES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+const FILTER_BRIDGES_V6: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
+const CONNTRACK_COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+const CONNTRACK_MAX: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
 
 /// Says that it was this agent who changed the setting.
 fn mark(paths: &Paths) -> PathBuf {
@@ -45,7 +48,9 @@ pub(super) async fn filter_bridges() -> bool {
         // Without the module there is another way, which costs the pods' addresses.
         let _ = command("modprobe").args(["--quiet", "br_netfilter"]).status().await;
     }
-    is_on(FILTER_BRIDGES) || std::fs::write(FILTER_BRIDGES, "1").is_ok()
+    let enable = |setting| is_on(setting) || std::fs::write(setting, "1").is_ok();
+    enable(FILTER_BRIDGES_V6);
+    enable(FILTER_BRIDGES)
 }
 
 /// Turns IP forwarding on. The bridge plugin does so only with the node's first pod, and node ports
@@ -59,16 +64,22 @@ pub(super) fn enable_forwarding() {
     }
 }
 
-/// Raises the size of the connection tracking table to kube-proxy's default. The kernel's own is
-/// small enough on a small machine for one busy pod to fill it, and then all new connections fail.
+fn number(setting: &str) -> Option<usize> {
+    std::fs::read_to_string(setting).ok()?.trim().parse().ok()
+}
+
+/// The number of tracked connections and its limit, if there is one.
+pub(super) fn conntrack_usage() -> Option<(usize, usize)> {
+    Some((number(CONNTRACK_COUNT)?, number(CONNTRACK_MAX).filter(|max| *max > 0)?))
+}
+
+/// Raises the size of the connection tracking table: per core as kube-proxy does, and at least so far
+/// that one pod's share (see `flood.rs`) exceeds kube-proxy's smallest table.
 pub(super) fn size_conntrack() {
-    const SETTING: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let wanted = (cores * 32_768).clamp(131_072, 1_048_576);
-    let current =
-        std::fs::read_to_string(SETTING).ok().and_then(|it| it.trim().parse::<usize>().ok());
-    if current.is_some_and(|current| (1..wanted).contains(&current))
-        && let Err(error) = std::fs::write(SETTING, wanted.to_string())
+    let wanted = (cores * 32_768).clamp(262_144, 1_048_576);
+    if number(CONNTRACK_MAX).is_some_and(|current| (1..wanted).contains(&current))
+        && let Err(error) = std::fs::write(CONNTRACK_MAX, wanted.to_string())
     {
         tracing::warn!(%error, wanted, "cannot raise nf_conntrack_max");
     }

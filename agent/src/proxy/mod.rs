@@ -8,18 +8,24 @@
 //! ```text
 //! services.rs    which services changed
 //! endpoints.rs   PURE: which endpoints take part
-//! plan.rs        PURE: a service → its chains, and its elements in the shared maps
+//! plan.rs        PURE: a service → its entries in the shared maps, and chains if it needs any
+//! shared.rs      PURE: those maps
+//! frame.rs       PURE: the chains that the kernel calls
 //! table.rs       PURE: all services → one transaction for `nft`
 //! conntrack.rs   flows of UDP that lead to endpoints which are gone
+//! flood.rs       pods that fill the connection tracking table
 //! ```
 //!
 // Differs from Kubernetes: the proxy is a part of the node agent, and knows IPv4 only.
 
 mod conntrack;
 mod endpoints;
+mod flood;
+mod frame;
 mod health;
 mod kernel;
 mod plan;
+mod shared;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -37,13 +43,15 @@ use kube::runtime::watcher;
 use tokio::sync::oneshot;
 
 use self::endpoints::Place;
+use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
-use self::table::{Change, Frame, Leftovers, Table};
+use self::table::{Change, Leftovers, Table};
 use crate::Error;
-use crate::command::{command, with_input};
+use crate::command::command;
 use crate::containerd::Paths;
 use crate::containerd::network::Cidr;
+use crate::nft::nft;
 use crate::services::{Changes, Directory};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
@@ -95,6 +103,10 @@ impl Proxy {
         let all = || self.directory.services.all().into_iter().map(|service| Key::of(&*service));
         changes.add(all());
         let mut state = self.initial_state().await;
+        if let Some(pods) = state.frame.cluster {
+            let limiting = flood::run(state.frame.table.clone(), pods);
+            tasks::spawn_until("conntrack-limit", shutdown.clone(), limiting);
+        }
         let mut servers = Servers::new(shutdown.clone());
         if let Some(port) = self.health_port {
             servers.serve_health(port).await;
@@ -262,11 +274,4 @@ async fn is_there(table: &str) -> bool {
     // Listing the tables would make nft load every rule.
     let output = command("nft").args(["list", "chain", "ip", table, "refuse"]).output().await;
     output.is_ok_and(|it| it.status.success())
-}
-
-async fn nft(commands: &str) -> Result<(), Error> {
-    if commands.is_empty() {
-        return Ok(());
-    }
-    with_input("nft", &["-f", "-"], commands).await
 }

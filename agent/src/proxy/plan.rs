@@ -11,44 +11,15 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kijabi_client::ANNOUNCED_BY;
+use kijabi_client::{ANNOUNCED_BY, Key};
 
 use super::endpoints::{Place, Targets, targets};
+use super::shared::{ENDPOINTS_MAX, Entry, Shared, share};
 use crate::containerd::network::Cidr;
 use crate::image::hex_sha256;
 
-/// Up to so many endpoints are chosen by one rule each. A map for each service would be quicker for
-/// a packet, but the kernel takes time by the square of their number to set them up.
-const RULES_MAX: usize = 16;
 /// Longest name of a chain or set, below the kernel's 127.
 const NAME_MAX: usize = 120;
-
-/// What all services share: maps and sets of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Shared {
-    /// Address, protocol and port: where a connection goes.
-    Services,
-    /// The same for addresses that are not the service's own. Anybody may name one, so they count only
-    /// where they are no other service's own.
-    External,
-    /// The same for ports of all the node's own addresses.
-    NodePorts,
-    /// Address, protocol and port that have no endpoint.
-    Refused,
-    RefusedExternal,
-    /// The same for node ports.
-    RefusedPorts,
-    /// Address, protocol and port that only some may reach.
-    Guarded,
-    /// Services' own addresses: their other ports are closed.
-    ClusterIps,
-    /// Addresses that a node has for load balancers only: their other ports are closed.
-    Announced,
-    /// Pods of this node that may reach themselves through a service.
-    Hairpins,
-    /// Endpoints that are no pods of this cluster's network.
-    Outside,
-}
 
 /// What the table has for one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,8 +27,8 @@ pub(super) struct Rules {
     /// Sets that remember clients, with their seconds.
     pub(super) clients: BTreeMap<String, u32>,
     pub(super) chains: BTreeMap<String, Vec<String>>,
-    /// Elements of what is shared; the value is a verdict, and empty in sets.
-    pub(super) elements: BTreeMap<(Shared, String), String>,
+    /// Entries in the shared sets and maps, by key.
+    pub(super) elements: BTreeMap<(Shared, String), Entry>,
     /// Where UDP is forwarded to, for the kernel's memory of earlier packets.
     pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
     /// For load balancers: the port, and how many endpoints this node has.
@@ -99,19 +70,19 @@ pub(super) fn rules<'a>(
     let Some(address) = address.filter(|_| spec.type_.as_deref() != Some("ExternalName")) else {
         return rules;
     };
-    rules.elements.insert((Shared::ClusterIps, address.to_string()), String::new());
+    let named = Entry::Named(Key::of(service).to_string());
+    rules.elements.insert((Shared::ClusterIps, address.to_string()), named);
     let balancers = balancers(service);
     let notes = service.metadata.annotations.as_ref();
     if notes.is_some_and(|notes| notes.contains_key(ANNOUNCED_BY)) {
-        let own = balancers.iter().map(|it| ((Shared::Announced, it.to_string()), String::new()));
+        let own = balancers.iter().map(|it| ((Shared::Announced, it.to_string()), Entry::Member));
         rules.elements.extend(own);
     }
     for one in spec.ports.iter().flatten() {
         let Some(port) = port(service, spec, one, slices.clone(), around) else { continue };
         port.endpoints(&mut rules);
         let inside = port.inside(spec, &mut rules);
-        let own = (Shared::Services, Shared::Refused);
-        rules.open(own, (Some(address), port.number), &port, &inside);
+        rules.open(Shared::Services, (Some(address), port.number), &port, &inside);
         let mut external: BTreeSet<Ipv4Addr> = balancers.clone();
         external.extend(
             spec.external_ips.iter().flatten().filter_map(|it| it.parse::<Ipv4Addr>().ok()),
@@ -122,12 +93,10 @@ pub(super) fn rules<'a>(
         }
         let outside = port.outside(spec, &mut rules);
         for address in external {
-            let external = (Shared::External, Shared::RefusedExternal);
-            rules.open(external, (Some(address), port.number), &port, &outside);
+            rules.open(Shared::External, (Some(address), port.number), &port, &outside);
         }
         if let Some(number) = node_port {
-            let ports = (Shared::NodePorts, Shared::RefusedPorts);
-            rules.open(ports, (None, number), &port, &outside);
+            rules.open(Shared::NodePorts, (None, number), &port, &outside);
         }
         port.guard(spec, &balancers, &mut rules);
         if spec.external_traffic_policy.as_deref() == Some("Local") {
@@ -182,22 +151,9 @@ fn port<'a, 'b>(
 }
 
 /// Where a connection goes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Way {
-    /// What the maps say: a chain, or none.
-    chain: Option<String>,
-    /// What becomes of packets that no chain forwards: `goto refuse` or `drop`.
-    otherwise: Option<&'static str>,
+    entry: Entry,
     endpoints: BTreeSet<SocketAddrV4>,
-}
-
-// === impl Way ===
-
-impl Way {
-    /// Nowhere.
-    fn closed(verdict: &'static str) -> Self {
-        Self { otherwise: Some(verdict), ..Self::default() }
-    }
 }
 
 // === impl Port ===
@@ -209,70 +165,67 @@ impl Port<'_> {
             let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(*target.ip()));
             if !is_pod {
                 let key = self.key(Some(*target.ip()), target.port());
-                rules.elements.insert((Shared::Outside, key), String::new());
+                rules.elements.insert((Shared::Outside, key), Entry::Member);
             } else if self.targets.local.contains(target) {
                 let key = format!("{0} . {0}", target.ip());
-                rules.elements.insert((Shared::Hairpins, key), String::new());
+                rules.elements.insert((Shared::Hairpins, key), Entry::Member);
             }
         }
     }
 
     /// The way from the service's own address.
     fn inside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
-        let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-        if is_local { self.local(rules) } else { self.all(rules) }
+        if spec.internal_traffic_policy.as_deref() == Some("Local") {
+            self.way("near", &self.targets.local, rules)
+        } else {
+            self.way("any", &self.targets.all, rules)
+        }
     }
 
     /// The way from addresses that are known outside of the cluster.
     fn outside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
-        let all = self.all(rules);
-        if spec.external_traffic_policy.as_deref() != Some("Local") {
-            return all;
+        let Targets { all, local, .. } = &self.targets;
+        if spec.external_traffic_policy.as_deref() != Some("Local") || all.is_empty() {
+            return self.way("any", all, rules);
         }
-        let local = self.local(rules);
-        let Some(everywhere) = all.chain else { return all };
+        let everywhere = self.balance("any", all, rules);
         // Pods and the node itself are no clients whose address could be lost.
         let mut chain: Vec<String> = Vec::new();
         if let Some(pods) = self.around.cluster {
             chain.push(format!("ip saddr {pods} goto {everywhere}"));
         }
         chain.push(format!("fib saddr type local goto {everywhere}"));
-        chain.extend(local.chain.map(|near| format!("goto {near}")));
         let name = name("from-outside", &self.id);
-        rules.chains.insert(name.clone(), chain);
-        Way {
-            chain: Some(name),
-            otherwise: local.otherwise,
-            endpoints: &all.endpoints | &local.endpoints,
-        }
+        let entry = if local.is_empty() {
+            Entry::ChainOrDrop(name.clone())
+        } else {
+            chain.push(format!("goto {}", self.balance("near", local, rules)));
+            Entry::Chain(name.clone())
+        };
+        rules.chains.insert(name, chain);
+        Way { entry, endpoints: all.iter().chain(local).copied().collect() }
     }
 
-    fn all(&self, rules: &mut Rules) -> Way {
-        if self.targets.all.is_empty() {
-            return Way::closed("goto refuse");
-        }
-        self.balance("any", &self.targets.all, rules)
+    fn way(&self, kind: &str, targets: &[SocketAddrV4], rules: &mut Rules) -> Way {
+        let entry = match targets.len() {
+            0 if self.targets.all.is_empty() => Entry::Refuse,
+            // Other nodes have some: a load balancer tries those when nothing comes back.
+            0 => Entry::Drop,
+            1..=ENDPOINTS_MAX if self.affinity.is_none() => Entry::Endpoints(targets.to_vec()),
+            _ => Entry::Chain(self.balance(kind, targets, rules)),
+        };
+        Way { entry, endpoints: targets.iter().copied().collect() }
     }
 
-    fn local(&self, rules: &mut Rules) -> Way {
-        if self.targets.local.is_empty() {
-            // Others have some: whoever balances load tries those when nothing comes back.
-            let verdict = if self.targets.all.is_empty() { "goto refuse" } else { "drop" };
-            return Way::closed(verdict);
-        }
-        self.balance("near", &self.targets.local, rules)
-    }
-
-    /// A chain that gives each endpoint the same share of the connections.
-    fn balance(&self, kind: &str, targets: &[SocketAddrV4], rules: &mut Rules) -> Way {
+    /// Adds a chain that gives each endpoint the same share of the connections, and returns its name.
+    fn balance(&self, kind: &str, targets: &[SocketAddrV4], rules: &mut Rules) -> String {
         let chain = match self.affinity {
             None => balanced(self.protocol, targets),
             Some(seconds) => self.with_affinity(targets, seconds, rules),
         };
         let name = name(kind, &self.id);
         rules.chains.insert(name.clone(), chain);
-        let endpoints = targets.iter().copied().collect();
-        Way { chain: Some(name), otherwise: None, endpoints }
+        name
     }
 
     /// Each endpoint has a set of its clients and a chain that puts them there.
@@ -309,7 +262,7 @@ impl Port<'_> {
         let name = name("guard", &self.id);
         for address in balancers {
             let key = self.key(Some(*address), self.number);
-            rules.elements.insert((Shared::Guarded, key), format!("goto {name}"));
+            rules.elements.insert((Shared::Guarded, key), Entry::Chain(name.clone()));
         }
         rules.chains.insert(name, chain);
     }
@@ -325,31 +278,19 @@ impl Port<'_> {
 // === impl Rules ===
 
 impl Rules {
-    /// Lets connections to the port at `front` take this way, by these maps: for those that are
-    /// forwarded and for those that are not.
-    fn open(
-        &mut self,
-        (forwarded, refused): (Shared, Shared),
-        front: Front,
-        port: &Port<'_>,
-        way: &Way,
-    ) {
-        let key = port.key(front.0, front.1);
-        if let Some(chain) = &way.chain {
-            self.elements.insert((forwarded, key.clone()), format!("goto {chain}"));
-        }
-        if let Some(verdict) = way.otherwise {
-            self.elements.insert((refused, key), verdict.to_owned());
-        }
+    /// Lets connections to the port at `front` take this way.
+    fn open(&mut self, group: Shared, front: Front, port: &Port<'_>, way: &Way) {
+        self.elements.insert((group, port.key(front.0, front.1)), way.entry.clone());
         if port.protocol == "udp" {
             self.flows.insert(front, way.endpoints.clone());
         }
     }
 }
 
-/// Rules that forward to one of `targets`.
+/// Rules that forward to one of `targets`. Only many get a map: the kernel takes quadratic time to
+/// create anonymous maps.
 fn balanced(protocol: &str, targets: &[SocketAddrV4]) -> Vec<String> {
-    if targets.len() <= RULES_MAX {
+    if targets.len() <= ENDPOINTS_MAX {
         let rule = |(index, target): (usize, &SocketAddrV4)| {
             format!("meta l4proto {protocol} {}dnat to {target}", share(targets.len() - index))
         };
@@ -364,11 +305,6 @@ fn balanced(protocol: &str, targets: &[SocketAddrV4]) -> Vec<String> {
         "meta l4proto {protocol} dnat ip to numgen random mod {} map {{ {map} }}",
         targets.len()
     )]
-}
-
-/// The condition that takes one of `left` connections.
-fn share(left: usize) -> String {
-    if left > 1 { format!("numgen random mod {left} 0 ") } else { String::new() }
 }
 
 /// A name for a chain or set; where it would be too long, a digest of it.

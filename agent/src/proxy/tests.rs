@@ -8,8 +8,10 @@ use kijabi_client::Key;
 use serde_json::{Value, json};
 
 use super::endpoints::Place;
+use super::frame::Frame;
 use super::plan::{Around, Rules, rules};
-use super::table::{Change, Frame, Leftovers, Table};
+use super::table::{Change, Leftovers, Table};
+use crate::nft::ruleset_after;
 
 fn service(name: &str, address: &str, more: Value) -> Service {
     let mut spec = json!({"clusterIP": address, "type": "ClusterIP",
@@ -58,10 +60,11 @@ fn frame() -> Frame {
 
 /// The elements and chains as short lines.
 fn shown(rules: &Rules) -> Vec<String> {
-    let elements = rules.elements.iter();
-    let elements = elements.map(|((shared, key), verdict)| format!("{shared:?} {key} {verdict}"));
+    let elements = rules.elements.iter().flat_map(|((shared, key), entry)| {
+        shared.elements(entry).into_iter().map(move |(set, value)| format!("{set} {key}{value}"))
+    });
     let chains = rules.chains.iter().map(|(name, chain)| format!("{name}: {}", chain.join("; ")));
-    elements.chain(chains).map(|line| line.trim_end().to_owned()).collect()
+    elements.chain(chains).collect()
 }
 
 #[test]
@@ -69,14 +72,13 @@ fn a_service_leads_to_its_endpoints_or_refuses() {
     assert_eq!(
         shown(&planned(json!({}), &[(2, "here"), (3, "there")])),
         [
-            "Services 10.96.0.7 . tcp . 80 goto any/a/web/tcp/80",
-            "ClusterIps 10.96.0.7",
-            "Hairpins 172.16.0.2 . 172.16.0.2",
-            "any/a/web/tcp/80: meta l4proto tcp numgen random mod 2 0 dnat to 172.16.0.2:8080; \
-             meta l4proto tcp dnat to 172.16.0.3:8080",
+            "services-1 10.96.0.7 . tcp . 80 : 172.16.0.2 . 8080",
+            "services-2 10.96.0.7 . tcp . 80 : 172.16.0.3 . 8080",
+            "cluster-ips 10.96.0.7 comment \"a/web\"",
+            "hairpins 172.16.0.2 . 172.16.0.2",
         ]
     );
-    let none = ["Refused 10.96.0.7 . tcp . 80 goto refuse", "ClusterIps 10.96.0.7"];
+    let none = ["services-refused 10.96.0.7 . tcp . 80", "cluster-ips 10.96.0.7 comment \"a/web\""];
     assert_eq!(shown(&planned(json!({}), &[])), none);
     for nothing in [
         json!({"clusterIP": "None"}),
@@ -100,15 +102,15 @@ fn connections_from_outside_stay_on_the_node_if_they_must() {
     assert_eq!(
         shown(&there),
         [
-            "Services 10.96.0.7 . tcp . 80 goto any/a/web/tcp/80",
-            "External 192.0.2.8 . tcp . 80 goto from-outside/a/web/tcp/80",
-            "External 192.0.2.9 . tcp . 80 goto from-outside/a/web/tcp/80",
-            "NodePorts tcp . 30080 goto from-outside/a/web/tcp/80",
-            "RefusedExternal 192.0.2.8 . tcp . 80 drop",
-            "RefusedExternal 192.0.2.9 . tcp . 80 drop",
-            "RefusedPorts tcp . 30080 drop",
-            "Guarded 192.0.2.8 . tcp . 80 goto guard/a/web/tcp/80",
-            "ClusterIps 10.96.0.7",
+            "services-1 10.96.0.7 . tcp . 80 : 172.16.0.3 . 8080",
+            "external 192.0.2.8 . tcp . 80 : goto from-outside/a/web/tcp/80",
+            "external-dropped 192.0.2.8 . tcp . 80",
+            "external 192.0.2.9 . tcp . 80 : goto from-outside/a/web/tcp/80",
+            "external-dropped 192.0.2.9 . tcp . 80",
+            "node-ports tcp . 30080 : goto from-outside/a/web/tcp/80",
+            "node-ports-dropped tcp . 30080",
+            "guarded 192.0.2.8 . tcp . 80 : goto guard/a/web/tcp/80",
+            "cluster-ips 10.96.0.7 comment \"a/web\"",
             "any/a/web/tcp/80: meta l4proto tcp dnat to 172.16.0.3:8080",
             "from-outside/a/web/tcp/80: ip saddr 172.16.0.0/16 goto any/a/web/tcp/80; \
              fib saddr type local goto any/a/web/tcp/80",
@@ -123,7 +125,7 @@ fn connections_from_outside_stay_on_the_node_if_they_must() {
     assert_eq!(here.chains["near/a/web/tcp/80"], ["meta l4proto tcp dnat to 172.16.0.2:8080"]);
 
     let inside = planned(json!({"internalTrafficPolicy": "Local"}), &[(3, "there")]);
-    assert_eq!(shown(&inside)[0], "Refused 10.96.0.7 . tcp . 80 drop");
+    assert_eq!(shown(&inside)[0], "services-dropped 10.96.0.7 . tcp . 80");
 }
 
 #[test]
@@ -153,10 +155,12 @@ fn many_endpoints_and_long_names_are_shortened() {
     assert_eq!(chain.len(), 1);
     assert!(chain[0].contains("mod 200 map { 0 : 172.16.0.1 . 8080, "), "{}", chain[0]);
 
-    let mut long = service(&"n".repeat(63), "10.96.0.7", json!({}));
+    let mut long = service(&"n".repeat(63), "10.96.0.7", json!({"sessionAffinity": "ClientIP"}));
     long.metadata.namespace = Some("s".repeat(63));
     let rules = super::plan::rules(&long, [&slice(&[(2, "here")])], &around());
-    assert!(rules.chains.keys().all(|name| name.len() < 128));
+    let mut table = Table::default();
+    change(&mut table, vec![(Key::of(&long), Some(rules))]);
+    assert!(ruleset_after(&[table.whole(&frame())]).contains(&Key::of(&long).to_string()));
 }
 
 #[test]
@@ -199,30 +203,35 @@ fn only_what_changed_is_written() {
     let moved = change(&mut table, vec![web(&[(4, "there")]), other()]);
     assert_eq!(
         table.commands(&frame(), &moved),
-        "flush chain ip t any/a/web/tcp/80\n\
-         add rule ip t any/a/web/tcp/80 meta l4proto tcp dnat to 172.16.0.4:8080\n\
-         delete element ip t hairpins { 172.16.0.2 . 172.16.0.2 }\n"
+        "delete element ip t hairpins { 172.16.0.2 . 172.16.0.2 }\n\
+         delete element ip t services-1 { 10.96.0.7 . tcp . 80 }\n\
+         add element ip t services-1 { 10.96.0.7 . tcp . 80 : 172.16.0.4 . 8080 }\n"
     );
 
     let ended = change(&mut table, vec![web(&[]), (Key::new("a", "other"), None)]);
     assert_eq!(
         table.commands(&frame(), &ended),
-        "flush chain ip t any/a/other/tcp/80\n\
-         flush chain ip t any/a/web/tcp/80\n\
-         delete element ip t services { 10.96.0.7 . tcp . 80 }\n\
-         delete element ip t services { 10.96.0.8 . tcp . 80 }\n\
-         delete element ip t cluster-ips { 10.96.0.8 }\n\
-         add element ip t refused { 10.96.0.7 . tcp . 80 : goto refuse }\n"
+        "delete element ip t cluster-ips { 10.96.0.8 }\n\
+         delete element ip t services-1 { 10.96.0.7 . tcp . 80, 10.96.0.8 . tcp . 80 }\n\
+         add element ip t services-refused { 10.96.0.7 . tcp . 80 }\n"
     );
-    let mut leftovers = Leftovers::default();
-    leftovers.follow(&ended);
-    let back = change(&mut table, vec![web(&[(2, "here")])]);
-    leftovers.follow(&back);
-    let left = "delete chain ip t any/a/other/tcp/80\n";
-    assert_eq!(leftovers.commands("t"), left, "the other chain is used again");
 }
 
-/// In a network namespace of its own, which ends with the command.
+/// Chains, sets and jumps are what makes each later transaction slower.
+#[test]
+fn ordinary_services_add_only_data() {
+    let mut table = Table::default();
+    let exposed = json!({"externalIPs": ["192.0.2.9"], "ports": [{"port": 80, "nodePort": 30080}]});
+    for count in 0..=32 {
+        let endpoints: Vec<_> = (0..count).map(|last| (last, "here")).collect();
+        let rules = planned(exposed.clone(), &endpoints);
+        let change = change(&mut table, vec![(Key::new("a", "web"), Some(rules))]);
+        for line in table.commands(&frame(), &change).lines() {
+            assert!(line.contains(" element ") && !line.contains("goto"), "{line}");
+        }
+    }
+}
+
 #[test]
 fn the_kernel_takes_every_transaction() {
     let all = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
@@ -248,47 +257,37 @@ fn the_kernel_takes_every_transaction() {
         leftovers.follow(&change);
     }
     transactions.push(leftovers.commands("t"));
-    let folder = tempfile::tempdir().unwrap();
-    let write = |(index, text): (usize, &String)| {
-        let file = folder.path().join(index.to_string());
-        std::fs::write(&file, text).unwrap();
-        file
-    };
-    let files: Vec<_> = transactions.iter().enumerate().map(write).collect();
-    let each = "for file; do nft -f $file || { cat $file; exit 1; }; done; nft list table ip t";
-    let mut command = std::process::Command::new("unshare");
-    command.args(["--map-root-user", "--net", "sh", "-c", each, "sh"]).args(files);
-    let output = command.output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{err}{out}");
+    let out = ruleset_after(&transactions);
     assert!(
-        out.contains("tcp . 30080 : goto from-outside/a/web/tcp/80") && !out.contains("a/new"),
+        out.contains("tcp . 30080 : goto from-outside/a/web/tcp/80")
+            && !out.contains("a/new")
+            && !out.contains("any/a/other"),
         "{out}"
     );
 }
 
 #[test]
 fn an_address_that_two_claim_passes_to_the_second() {
-    let with = |name: &str, address: &str| {
+    let with = |name: &str, address: &str, endpoints: &[(u8, &str)]| {
         let service = service(name, address, json!({"externalIPs": ["192.0.2.9"]}));
-        rules(&service, [&slice(&[(2, "there")])], &around())
+        rules(&service, [&slice(endpoints)], &around())
     };
     let mut table = Table::default();
     let (one, two) = (Key::new("a", "one"), Key::new("a", "two"));
     let mut change = Change::default();
-    table.set(&two, Some(with("two", "10.96.0.2")), &mut change);
-    table.set(&one, Some(with("one", "10.96.0.1")), &mut change);
+    table.set(&two, Some(with("two", "10.96.0.2", &[(3, "there"), (4, "there")])), &mut change);
+    table.set(&one, Some(with("one", "10.96.0.1", &[(2, "there")])), &mut change);
     let whole = table.whole(&frame());
-    assert!(whole.contains("192.0.2.9 . tcp . 80 : goto any/a/one/tcp/80"), "{whole}");
+    assert!(whole.contains("192.0.2.9 . tcp . 80 : 172.16.0.2 . 8080"), "{whole}");
+    assert_eq!(whole.matches("192.0.2.9").count(), 1, "the endpoints of both are mixed");
     let mut change = Change::default();
     table.set(&one, None, &mut change);
     let commands = table.commands(&frame(), &change);
     assert!(
-        commands.contains("delete element ip t external { 192.0.2.9 . tcp . 80 }"),
+        commands.contains("delete element ip t external-1 { 192.0.2.9 . tcp . 80 }"),
         "{commands}"
     );
-    let passes = "add element ip t external { 192.0.2.9 . tcp . 80 : goto any/a/two/tcp/80 }";
+    let passes = "add element ip t external-2 { 192.0.2.9 . tcp . 80 : 172.16.0.4 . 8080 }";
     assert!(commands.trim_end().ends_with(passes), "{commands}");
 }
 
@@ -311,10 +310,10 @@ fn nobody_takes_over_another_services_own_address() {
     assert_eq!(fronts, ["10.96.0.1", "10.96.0.7", "192.0.2.9"]);
     assert_eq!(table.flows().len(), 3);
     let whole = table.whole(&frame());
-    assert!(whole.contains("10.96.0.1 . tcp . 80 : goto any/a/web/tcp/80"), "{whole}");
+    assert!(whole.contains("services-1 { 10.96.0.1 . tcp . 80 : "), "{whole}");
     // The kernel asks for own addresses first, and goes no further for those.
     let at = |text: &str| whole.find(text).unwrap_or_else(|| panic!("{text}: {whole}"));
-    assert!(at("vmap @services") < at("ip daddr @cluster-ips return"));
-    assert!(at("ip daddr @cluster-ips return") < at("vmap @external"));
-    assert!(at("ip daddr @cluster-ips goto refuse") < at("vmap @refused-external"));
+    assert!(at("jump to-services") < at("ip daddr @cluster-ips return"));
+    assert!(at("ip daddr @cluster-ips return") < at("jump to-external"));
+    assert!(at("ip daddr @cluster-ips goto refuse") < at("jump close-external"));
 }

@@ -1,0 +1,154 @@
+//! The chains that the kernel calls: the part of the table that does not depend on services. Pure.
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+use crate::containerd::network::Cidr;
+
+/// What of the table does not depend on services.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Frame {
+    /// The table's name.
+    pub(super) table: String,
+    /// This node's own devices, whose names start like those of other agents'.
+    pub(super) bridge: String,
+    pub(super) tunnel: String,
+    /// All pods' range, and that of this node.
+    pub(super) cluster: Option<Cidr>,
+    pub(super) own: Option<Cidr>,
+    /// Whether packets between pods of this node pass the kernel's tables, which then translate the
+    /// answers back.
+    pub(super) bridge_is_filtered: bool,
+    /// The service address of the cluster's names, and the port where this agent answers for it.
+    pub(super) names: Option<(Ipv4Addr, u16)>,
+    /// Where DNS queries are sent. `None` is the address of the interface they arrive at, which some
+    /// CNI plugins leave without one.
+    pub(super) dns_address: Option<Ipv4Addr>,
+}
+
+// === impl Frame ===
+
+impl Frame {
+    /// The chains that the kernel calls, and those that all services share.
+    pub(super) fn chains(&self, text: &mut String) {
+        let Self { bridge, tunnel, .. } = self;
+        let port = "meta l4proto . th dport";
+        // What a flooding pod sends is not translated: the reset would come from the wrong address.
+        let _ = write!(
+            text,
+            "set flooding {{ type ipv4_addr; flags timeout; }}\n\
+             chain forward-services {{\n\
+               ip daddr @cluster-ips jump to-services\n{}\
+               ip daddr @cluster-ips return\n\
+               jump to-external\n\
+               fib daddr type local jump to-node-ports\n\
+             }}\n\
+             chain dnat-prerouting {{\n\
+               type nat hook prerouting priority -100; policy accept;\n\
+               iifname \"kj*\" iifname != {{ \"{bridge}\", \"{tunnel}\" }} return\n\
+               ip saddr @flooding return\n\
+               jump forward-services\n\
+             }}\n\
+             chain dnat-output {{\n\
+               type nat hook output priority -100; policy accept;\n\
+               jump forward-services\n\
+             }}\n\
+             chain refuse {{\n\
+               meta l4proto tcp reject with tcp reset\n\
+               reject\n\
+             }}\n\
+             chain no-endpoints {{\n\
+               ip saddr @flooding fib saddr type != local goto refuse\n\
+               jump close-services\n\
+               ip daddr @cluster-ips goto refuse\n\
+               jump close-external\n\
+               ip daddr @announced goto refuse\n\
+               fib daddr type local jump close-node-ports\n\
+             }}\n",
+            self.dns_rule()
+        );
+        for hook in ["input", "forward", "output"] {
+            let _ = write!(
+                text,
+                "chain filter-{hook} {{\n\
+                   type filter hook {hook} priority 0; policy accept;\n{}\
+                   ct state new jump no-endpoints\n\
+                 }}\n",
+                self.guard_of_names(hook)
+            );
+        }
+        // Loopback addresses may be routed here (see `kernel.rs`), but not from elsewhere.
+        let _ = write!(
+            text,
+            "chain guard {{\n\
+               type filter hook prerouting priority -110; policy accept;\n\
+               ip daddr 127.0.0.0/8 iifname != \"lo\" drop\n\
+               ct state new ip daddr != @cluster-ips ip daddr . {port} vmap @guarded\n\
+             }}\n\
+             chain nat-postrouting {{\n\
+               type nat hook postrouting priority 100; policy accept;\n{}\
+             }}\n",
+            self.masquerade()
+        );
+    }
+
+    fn dns_rule(&self) -> String {
+        let Some((service, own)) = self.names else { return String::new() };
+        let target = self
+            .dns_address
+            .map_or_else(|| "redirect to ".to_owned(), |ip| format!("dnat to {ip}"));
+        ["udp", "tcp"]
+            .map(|protocol| format!("ip daddr {service} {protocol} dport 53 {target}:{own}\n"))
+            .concat()
+    }
+
+    /// The agent's server for names answers to its service address only. While no agent runs, clients
+    /// are not told so: they ask again a little later, and it is back.
+    fn guard_of_names(&self, hook: &str) -> String {
+        match (self.names, hook) {
+            (Some((service, own)), "input") => format!(
+                "th dport {own} meta l4proto {{ tcp, udp }} ct direction original ct original ip daddr != {service} drop\n"
+            ),
+            (Some((service, _)), "output") => format!(
+                "icmp type destination-unreachable ct state related ct original ip daddr {service} drop\n"
+            ),
+            _ => String::new(),
+        }
+    }
+
+    /// Connections whose answers would not come back this way without it.
+    // Differs from Kubernetes: kube-proxy masquerades all connections from outside to services that
+    // have no local traffic policy; here a pod of this node sees who asks.
+    fn masquerade(&self) -> String {
+        let mut rules = String::from(
+            "ct status dnat ip saddr . ip daddr @hairpins masquerade fully-random\n\
+             ct status dnat ip saddr 127.0.0.0/8 ip daddr != 127.0.0.0/8 masquerade fully-random\n",
+        );
+        let not = |what: &str, range: Option<Cidr>| {
+            range.map_or_else(String::new, |range| format!("ip {what} != {range} "))
+        };
+        let from_outside = not("saddr", self.cluster);
+        let elsewhere = match self.own {
+            Some(_) => not("daddr", self.own),
+            // A CNI plugin may ignore the node's pod CIDR; this set has all local endpoints.
+            None => "ip daddr . ip daddr != @hairpins ".to_owned(),
+        };
+        if let Some(cluster) = self.cluster {
+            let _ = writeln!(
+                rules,
+                "ct status dnat {from_outside}ip daddr {cluster} {elsewhere}masquerade fully-random"
+            );
+        }
+        let _ = writeln!(
+            rules,
+            "ct status dnat {from_outside}ip daddr . meta l4proto . th dport @outside masquerade fully-random"
+        );
+        if let Some(own) = self.own.filter(|_| !self.bridge_is_filtered) {
+            let _ = writeln!(
+                rules,
+                "ct status dnat ip saddr {own} ip daddr {own} masquerade fully-random"
+            );
+        }
+        rules
+    }
+}
