@@ -2,6 +2,8 @@
 # Prints the figures of the service proxy, the cluster DNS and the idle agent, from a lab of its own.
 #
 #   KIJABI_BINARY=path/to/release/kijabi [SERVICES=10000] [KUBE_PROXY=/path/to/kube-proxy] scripts/network-figures.sh
+#
+# STICKY=N gives N of the Services session affinity.
 set -euo pipefail
 KIJABI_BINARY=$(realpath "${KIJABI_BINARY:?name a release build}")
 export KIJABI_BINARY KIJABI_LAB="f$$"

@@ -15,10 +15,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import Api, container, eventually, lab, pod
+from harness import Api, Kubectl, container, eventually, lab, pod
 from harness.network import accepts, endpoint_slice, expose, image, namespace_thread, start
 
 SERVICES = int(os.environ.get("SERVICES", 10_000))
+STICKY = int(os.environ.get("STICKY", 0))
 KUBE_PROXY = os.environ.get("KUBE_PROXY")
 SERVER, CLIENT = lab.WORKERS
 REDIS, IPERF, CLOSED = 6379, 5201, 9
@@ -71,8 +72,11 @@ def add_services(api, numbers):
         with contextlib.closing(
             http.client.HTTPSConnection(api.server.removeprefix("https://"), context=context)
         ) as connection:
-            for name in (f"s{number}" for number in part):
+            for number in part:
+                name = f"s{number}"
                 service = {"metadata": {"name": name}, "spec": {"ports": [{"name": "http", "port": 80}]}}
+                if number >= SERVICES - STICKY:
+                    service["spec"]["sessionAffinity"] = "ClientIP"
                 for resource, body in [
                     (api.services, service),
                     (api.endpointslices, endpoint_slice(name, name, ["172.16.250.1", "172.16.250.2"])),
@@ -93,27 +97,75 @@ def throughput(machine, address):
     lab.on(
         machine, "sysctl -qw net.ipv4.tcp_max_tw_buckets=0 net.netfilter.nf_conntrack_tcp_timeout_time_wait=1"
     )
-    row = lab.on(machine, f"redis-benchmark -h {address} -k 0 -n 10000 -c 16 --csv ping").splitlines()[-1]
+    row = lab.on(machine, f"redis-benchmark -h {address} -k 0 -n 5000 -c 16 --csv ping").splitlines()[-1]
     connections = float(row.split('"')[3])
-    udp = json.loads(lab.on(machine, f"iperf3 -c {address} -u -b 0 -l 64 -t 2 --json"))["end"]["sum_received"]
-    return f"{connections:,.0f} connections/s, {udp['bytes'] / 64 / udp['seconds']:,.0f} packets/s"
+    udp = json.loads(lab.on(machine, f"iperf3 -c {address} -u -b 0 -l 64 -t 1 --json"))["end"]["sum_received"]
+    return connections, udp["bytes"] / 64 / udp["seconds"]
 
 
-def change_latency(api, machine, address):
-    """From sending a change of an EndpointSlice to the first connection that obeys it."""
+def spread(values, unit):
+    digits = 1 if min(values) < 100 else 0
+    return "{:,.{n}f} {} ({:,.{n}f} to {:,.{n}f})".format(
+        statistics.median(values), unit, min(values), max(values), n=digits
+    )
+
+
+def milliseconds(action, *arguments):
+    began = time.monotonic()
+    action(*arguments)
+    return 1000 * (time.monotonic() - began)
+
+
+def compare_throughput(paths):
+    """Takes turns, so that the machine's noise falls on all paths alike."""
+    rounds = [[throughput(*path) for path in paths.values()] for _ in range(5)]
+    for name, results in zip(paths, zip(*rounds)):
+        connections, packets = zip(*results)
+        report(name, f"{spread(connections, 'connections/s')}, {spread(packets, 'packets/s')}")
+
+
+def change_latency(api, machine, address, pause, count):
+    """From sending a change of an EndpointSlice to the first connection that obeys it.
+
+    `pause` must be longer than the proxy's minimum interval between two syncs."""
+
+    def change(port):
+        deadline = time.monotonic() + 120
+        api.endpointslices.patch("probe", {"ports": [{"name": "http", "port": port}]})
+        while there(accepts, address, 80) != (port == REDIS):
+            assert time.monotonic() < deadline
+            time.sleep(0.001)
+
     times = []
     with namespace_thread(machine) as there:
-        for port in [CLOSED, REDIS] * 3:
-            # Longer than either proxy's minimum interval between two syncs.
-            time.sleep(1.1)
-            began = time.monotonic()
-            api.endpointslices.patch("probe", {"ports": [{"name": "http", "port": port}]})
-            while there(accepts, address, 80) != (port == REDIS):
-                assert time.monotonic() < began + 120
-                time.sleep(0.002)
-            times.append(1000 * (time.monotonic() - began))
+        for port in [CLOSED, REDIS] * (count // 2):
+            time.sleep(pause)
+            times.append(milliseconds(change, port))
     # The first change may wait behind the new Services.
-    return f"median {statistics.median(times[1:]):.0f} ms, at most {max(times[1:]):.0f} ms"
+    return spread(times[1:], "ms")
+
+
+def creation_latency(api):
+    times = []
+    for _ in range(15):
+        time.sleep(0.1)
+        times.append(milliseconds(expose, api, "created"))
+        api.services.delete("created")
+    return spread(times, "ms")
+
+
+def start_latency(api):
+    def run(name):
+        overrides = json.dumps({"spec": {"nodeSelector": {"kubernetes.io/hostname": SERVER}}})
+        kubectl(f"run {name} --image=web:1 --overrides='{overrides}'")
+        deadline = time.monotonic() + 120
+        while api.pods.get(name)["status"]["phase"] != "Running":
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    kubectl = Kubectl(api)
+    # The first one pulls the image.
+    return spread([milliseconds(run, f"run-{number}") for number in range(6)][1:], "ms")
 
 
 def dns_rate(api):
@@ -143,25 +195,23 @@ def main():
     probe = expose(api, "probe", selector=None)["clusterIP"]
     api.endpointslices.create(endpoint_slice("probe", "probe", [ip], port=REDIS))
     print("| figure | value |\n|---|---|")
-    report("idle agent without pods (containerd not counted)", idle_cost())
-    report("cluster DNS", dns_rate(api))
-    report("to the pod without a Service", throughput(CLIENT, ip))
-    with contextlib.ExitStack() as stack:
-        proxies = {"Kijabi": CLIENT} | (
-            {"kube-proxy": stack.enter_context(kube_proxy(api))} if KUBE_PROXY else {}
-        )
-        for machine in proxies.values():
-            eventually(lambda: lab.on(machine, f"timeout 1 redis-cli -h {load} ping"))
-        for count in (10, SERVICES):
-            add_services(api, range(len(api.within(None).services.list()), count))
-            for name, machine in proxies.items():
+    report("`kubectl run` to Running", start_latency(api))
+    for count in (10, SERVICES):
+        size, numbers = f"{count:,} Services", range(len(api.within(None).services.list()), count)
+        report(f"{size}: creating all", f"{milliseconds(add_services, api, numbers) / 1000:.1f} s")
+        report(f"{size}: endpoint change in force", change_latency(api, CLIENT, probe, 0.15, 26))
+        report(f"{size}: creating one more", creation_latency(api))
+        report(f"{size}: cluster DNS", dns_rate(api))
+        report(f"{size}: idle agent (no pods, without containerd)", idle_cost())
+        paths = {f"{size}: directly to the pod": (CLIENT, ip), f"{size}: through a Service": (CLIENT, load)}
+        with kube_proxy(api) if KUBE_PROXY else contextlib.nullcontext() as peer:
+            if peer:
+                eventually(lambda: lab.on(peer, f"timeout 1 redis-cli -h {load} ping"), timeout=900)
                 report(
-                    f"{name}, {count:,} Services: endpoint change in force",
-                    change_latency(api, machine, probe),
+                    f"{size}, kube-proxy: endpoint change in force", change_latency(api, peer, probe, 1.1, 6)
                 )
-            for name, machine in proxies.items():
-                report(f"{name}, {count:,} Services: through a Service", throughput(machine, load))
-    report(f"idle agent with {SERVICES:,} Services", idle_cost(5))
+                paths[f"{size}, kube-proxy: through a Service"] = (peer, load)
+            compare_throughput(paths)
 
 
 if __name__ == "__main__":

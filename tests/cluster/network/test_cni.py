@@ -35,7 +35,7 @@ def restarted_with(api, **settings):
 
 
 @serial
-def test_services_and_dns_work_with_another_plugin(api, tmp_path):
+def test_o8_services_and_dns_work_with_another_plugin(api, tmp_path):
     ipam = {
         "type": "host-local",
         "subnet": PODS,
