@@ -1,7 +1,7 @@
 //! The service proxy: connections to a service's address reach one of its endpoints.
 //!
 //! Owns: one nftables table, which the kernel consults for the first packet of each connection; what a
-//! packet and a change cost does not grow with the number of services. Must not know: pods. A
+//! packet costs and a change writes does not grow with the number of services. Must not know: pods. A
 //! newcomer's trap: the table stays when the agent stops, and an agent that starts writes nothing
 //! before it knows all services, so connections are forwarded all the time.
 //!
