@@ -10,21 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_base::tasks::Shutdown;
+pub use kijabi_client::events::EventType;
 use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::api::{ApiError, ObjectSource};
 use crate::limits::{EVENT_MEMORY_MAX, EVENT_QUEUE_MAX};
 use crate::time;
-
-/// Normal or a warning.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// As it should be.
-    Normal,
-    /// Something a person should look at.
-    Warning,
-}
 
 /// Records events. Clones share the queue.
 #[derive(Clone)]
@@ -42,7 +34,7 @@ impl Recorder {
     }
 
     /// Records an event about a pod.
-    pub fn pod(&self, pod: &Pod, kind: Kind, reason: &str, message: impl Into<String>) {
+    pub fn pod(&self, pod: &Pod, kind: EventType, reason: &str, message: impl Into<String>) {
         self.record(pod, None, kind, reason, message.into());
     }
 
@@ -51,7 +43,7 @@ impl Recorder {
         &self,
         pod: &Pod,
         container: &str,
-        kind: Kind,
+        kind: EventType,
         reason: &str,
         message: impl Into<String>,
     ) {
@@ -75,7 +67,7 @@ impl Recorder {
         &self,
         pod: &Pod,
         field_path: Option<String>,
-        kind: Kind,
+        kind: EventType,
         reason: &str,
         message: String,
     ) {
@@ -99,7 +91,7 @@ impl Recorder {
             },
             reason: Some(reason.to_owned()),
             message: Some(message),
-            type_: Some(if kind == Kind::Normal { "Normal" } else { "Warning" }.to_owned()),
+            type_: Some(if kind == EventType::Normal { "Normal" } else { "Warning" }.to_owned()),
             count: Some(1),
             first_timestamp: Some(time::time(now)),
             last_timestamp: Some(time::time(now)),

@@ -17,7 +17,7 @@ use super::wire::{
 };
 use super::{Devices, Resource, connect};
 use crate::limits::DEVICE_CALL_MAX;
-use crate::pod::plan::{init_containers, is_sidecar};
+use crate::pod_spec::{init_containers, is_sidecar};
 use crate::quantity::units;
 use crate::runtime::{ContainerSpec, Device, Mount};
 use crate::volume::Volumes;

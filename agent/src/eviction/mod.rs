@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use self::images::Images;
 use self::plan::{Candidate, Starved};
-use crate::events::Kind;
+use crate::events::EventType;
 use crate::node::machine::{Pressure, memory_left};
 use crate::pod::Shared;
 
@@ -190,7 +190,7 @@ fn end(shared: &Shared, pod: &Pod, order: Order) -> bool {
     let message = order.message.clone();
     let is_new = shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     if is_new {
-        shared.events.pod(pod, Kind::Warning, "Evicted", message);
+        shared.events.pod(pod, EventType::Warning, "Evicted", message);
     }
     is_new
 }

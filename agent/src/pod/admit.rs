@@ -6,9 +6,9 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::plan::all_containers;
 use super::{confinement, resources, spec};
 use crate::node::host::Host;
+use crate::pod_spec::all_containers;
 use crate::runtime::Profile;
 
 /// Kernel parameters a pod may set: those that are its own and harm nobody else (Kubernetes' list).

@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
     use crate::containerd::Paths;
-    use crate::pod::plan::all_containers;
+    use crate::pod_spec::all_containers;
 
     #[test]
     fn id_ranges_are_stable_disjoint_and_reused() {

@@ -6,9 +6,10 @@ use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMount};
 
 use super::env::{self, Objects};
-use super::fields::Around;
 use super::worker::Worker;
 use super::{PodError, files, resources, spec};
+use crate::downward::Around;
+use crate::pod_spec::effective;
 use crate::runtime::{ContainerSpec, Device, Image, Mount};
 use crate::volume::{Places, blocking, sub_path};
 
@@ -38,9 +39,8 @@ impl Worker {
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
         let mut spec = spec::container(pod, wanted, prepared)?;
         spec.cdi_devices = self.cdi_devices(pod, wanted)?;
-        spec.huge_pages = resources::huge_pages(host, |name| {
-            resources::effective(pod, wanted, name).1.unwrap_or(0)
-        });
+        spec.huge_pages =
+            resources::huge_pages(host, |name| effective(pod, wanted, name).1.unwrap_or(0));
         self.confine(pod, wanted, &mut spec).await.map_err(failed)?;
         if let Some(volumes) = &self.shared.volumes {
             spec.devices = self.block_devices(pod, wanted).map_err(failed)?;

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use super::PodError;
 use super::execute::RETRY_MILLIS;
 use super::worker::Worker;
-use crate::events::Kind;
+use crate::events::EventType;
 
 const FAILED: &str = "FailedPrepareDynamicResources";
 
@@ -17,7 +17,7 @@ impl Worker {
         outcome.map_err(|error| {
             self.local.sandbox_retry_at = self.now() + RETRY_MILLIS;
             let message = format!("Failed to prepare dynamic resources: {error}");
-            self.shared.events.pod(pod, Kind::Warning, FAILED, message);
+            self.shared.events.pod(pod, EventType::Warning, FAILED, message);
             PodError::new(FAILED, error)
         })
     }

@@ -20,7 +20,7 @@ use super::worker::{Update, Worker};
 use super::{Shared, resize, resources, status};
 use crate::api::PodChange;
 use crate::cgroups::Limits;
-use crate::events::Kind;
+use crate::events::EventType;
 use crate::limits::RELIST_EVERY;
 use crate::runtime::PodRecord;
 use crate::static_pods::{Manifests, is_mirror, is_static, is_static_uid};
@@ -166,7 +166,7 @@ impl Dispatch {
             return;
         };
         if before.pending_resize.as_ref().is_none_or(|it| it.0 != *reason) {
-            self.shared.events.pod(&pod, Kind::Warning, &format!("Resize{reason}"), message);
+            self.shared.events.pod(&pod, EventType::Warning, &format!("Resize{reason}"), message);
         }
         let allocated = Arc::new(resize::with_resources_of(&pod, &before.pod));
         handle.desired = Some(pod);
@@ -296,7 +296,7 @@ impl Dispatch {
 
     fn refuse(&self, pod: Pod, reason: &'static str, message: String) {
         let shared = self.shared.clone();
-        shared.events.pod(&pod, Kind::Warning, reason, message.clone());
+        shared.events.pod(&pod, EventType::Warning, reason, message.clone());
         let refused = async move {
             let message = format!("Pod was rejected: {message}");
             let status = status::rejected(&pod, reason, &message, crate::time::now());

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::PodError;
-use super::fields::{self, Around};
+use crate::downward::{self, Around};
 
 /// The reason for anything wrong with a container's configuration.
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
@@ -118,10 +118,10 @@ fn from_source(
     let bad = |message: String| PodError::new(CONFIG_ERROR, message);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(reference) = &source.field_ref {
-        return fields::field(pod, around, &reference.field_path).map(Some).map_err(bad);
+        return downward::field(pod, around, &reference.field_path).map(Some).map_err(bad);
     }
     if let Some(selector) = &source.resource_field_ref {
-        return fields::resource(pod, around, selector, Some(wanted)).map(Some).map_err(bad);
+        return downward::resource(pod, around, selector, Some(wanted)).map(Some).map_err(bad);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional.unwrap_or_default();

@@ -8,10 +8,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 use kube::ResourceExt as _;
 
-use super::plan::{Step, app_containers, init_containers};
+use super::plan::SyncStep;
 use super::worker::Worker;
 use super::{Failure, PodError, Waiting, ephemeral, files, image, spec};
-use crate::events::Kind;
+use crate::events::EventType;
+use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Observed, RunState, SandboxSpec};
 
 /// Wait after a sandbox or a container could not be made (the kubelet's pod back-off period).
@@ -42,28 +43,28 @@ impl Worker {
         &mut self,
         pod: &Pod,
         observed: &Observed,
-        steps: &[Step],
+        steps: &[SyncStep],
     ) -> Outcome {
         let mut outcome = Outcome::default();
         for step in steps {
             let done = match step {
-                Step::RunSandbox { attempt } => self.run_sandbox(pod, *attempt).await,
-                Step::StopSandbox { id } => {
+                SyncStep::RunSandbox { attempt } => self.run_sandbox(pod, *attempt).await,
+                SyncStep::StopSandbox { id } => {
                     let stopped = self.shared.runtime.stop_sandbox(id).await;
                     stopped.map_err(|error| PodError::new("KillPodSandboxError", error.to_string()))
                 }
-                Step::RemoveSandbox { id } => {
+                SyncStep::RemoveSandbox { id } => {
                     let removed = self.shared.runtime.remove_sandbox(id).await;
                     removed.map_err(|error| PodError::new("RemoveSandboxError", error.to_string()))
                 }
-                Step::RemoveContainer { id } => {
+                SyncStep::RemoveContainer { id } => {
                     self.remove_log(pod, observed, id);
                     let removed = self.shared.runtime.remove_container(id).await;
                     removed
                         .map_err(|error| PodError::new("RemoveContainerError", error.to_string()))
                 }
-                Step::Kill { id, name, message } => self.kill(pod, id, name, message).await,
-                Step::Start { name, attempt, after } => {
+                SyncStep::Kill { id, name, message } => self.kill(pod, id, name, message).await,
+                SyncStep::Start { name, attempt, after } => {
                     match self.start(pod, observed, name, *attempt, *after).await {
                         // Its own failure is noted; the others go on.
                         Err(_) => {
@@ -116,7 +117,7 @@ impl Worker {
     async fn run_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), PodError> {
         if attempt > 0 {
             let text = "Pod sandbox changed, it will be killed and re-created.";
-            self.shared.events.pod(pod, Kind::Normal, "SandboxChanged", text);
+            self.shared.events.pod(pod, EventType::Normal, "SandboxChanged", text);
         }
         self.prepare_resource_claims(pod).await?;
         let mut spec = self.sandbox_spec(pod, attempt);
@@ -137,7 +138,7 @@ impl Worker {
             Err(error) => {
                 self.local.sandbox_retry_at = self.now() + RETRY_MILLIS;
                 let text = format!("Failed to create pod sandbox: {error}");
-                self.shared.events.pod(pod, Kind::Warning, "FailedCreatePodSandBox", text);
+                self.shared.events.pod(pod, EventType::Warning, "FailedCreatePodSandBox", text);
                 Err(PodError::new("CreatePodSandboxError", error))
             }
         }
@@ -162,7 +163,7 @@ impl Worker {
         name: &str,
         message: &str,
     ) -> Result<(), PodError> {
-        self.shared.events.container(pod, name, Kind::Normal, "Killing", message);
+        self.shared.events.container(pod, name, EventType::Normal, "Killing", message);
         let wanted =
             app_containers(pod).iter().chain(init_containers(pod)).find(|it| it.name == name);
         let probe = wanted.and_then(|it| match &self.local.probes.get(id) {
@@ -242,7 +243,7 @@ impl Worker {
         }
         if error.reason != "PostStartHookError" {
             let text = format!("Error: {}", error.message);
-            self.shared.events.container(pod, name, Kind::Warning, "Failed", text);
+            self.shared.events.container(pod, name, EventType::Warning, "Failed", text);
         }
         let held = Waiting { reason: error.reason.to_owned(), message: error.message.clone() };
         self.errors.insert(name.to_owned(), held.clone());
@@ -296,7 +297,7 @@ impl Worker {
             .map_err(|error| PodError::new("CreateContainerError", error.text()))?;
         self.local.actuated.insert(id.clone(), super::Actuated::of(pod, wanted));
         let event = |reason: &str, text: &str| {
-            self.shared.events.container(pod, &wanted.name, Kind::Normal, reason, text);
+            self.shared.events.container(pod, &wanted.name, EventType::Normal, reason, text);
         };
         event("Created", "Container created");
         runtime
@@ -312,7 +313,13 @@ impl Worker {
         };
         let Err(error) = hook else { return Ok(()) };
         let text = "PostStartHook failed";
-        self.shared.events.container(pod, &wanted.name, Kind::Warning, "FailedPostStartHook", text);
+        self.shared.events.container(
+            pod,
+            &wanted.name,
+            EventType::Warning,
+            "FailedPostStartHook",
+            text,
+        );
         // Should this fail, the container runs on, and the next look finds it so.
         let _ = self.kill(pod, &id, &wanted.name, "FailedPostStartHook").await;
         Err(error)

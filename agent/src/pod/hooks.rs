@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, LifecycleHandler, Pod};
 
-use super::fields::Around;
 use super::plan::pod_id;
 use super::{PodError, Shared, http};
-use crate::events::Kind;
+use crate::downward::Around;
+use crate::events::EventType;
 
 /// Time for an HTTP hook.
 const HTTP_HOOK_MAX: Duration = Duration::from_secs(30);
@@ -71,7 +71,13 @@ impl Shared {
             Ok(Err(error)) => {
                 tracing::warn!(pod = %uid, container = wanted.name, error, "a preStop hook failed");
                 let text = "PreStopHook failed";
-                self.events.container(pod, &wanted.name, Kind::Warning, "FailedPreStopHook", text);
+                self.events.container(
+                    pod,
+                    &wanted.name,
+                    EventType::Warning,
+                    "FailedPreStopHook",
+                    text,
+                );
             }
             Err(_) => {
                 tracing::info!(pod = %uid, container = wanted.name, "a preStop hook took too long");

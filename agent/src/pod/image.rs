@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::backoff::{Backoff, Millis};
 use super::{Failure, PodError, Shared, Waiting};
-use crate::events::Kind;
+use crate::events::EventType;
 use crate::eviction::plan::is_critical;
 use crate::image::reference;
 use crate::node::machine::Pressure;
@@ -77,15 +77,15 @@ async fn ensure(
             "Failed to apply default image tag {named:?}: couldn't parse image name {named:?}: \
              invalid reference format"
         );
-        event(Kind::Warning, "InspectFailed", message.clone());
-        event(Kind::Warning, "Failed", "Error: InvalidImageName".to_owned());
+        event(EventType::Warning, "InspectFailed", message.clone());
+        event(EventType::Warning, "Failed", "Error: InvalidImageName".to_owned());
         return Err(steady("InvalidImageName", message, now));
     };
     let present = match shared.runtime.image(&full).await {
         Ok(present) => present,
         Err(error) => {
             let message = format!("Failed to inspect image {named:?}: {error}");
-            event(Kind::Warning, "InspectFailed", message.clone());
+            event(EventType::Warning, "InspectFailed", message.clone());
             return Err(steady("ImageInspectError", message, now));
         }
     };
@@ -97,14 +97,14 @@ async fn ensure(
             let text = format!(
                 "Container image {named:?} already present on machine and can be accessed by the pod"
             );
-            event(Kind::Normal, "Pulled", text);
+            event(EventType::Normal, "Pulled", text);
             Ok(image)
         }
         ("Never", None) => {
             let message =
                 format!("Container image {named:?} is not present with pull policy of Never");
-            event(Kind::Warning, "ErrImageNeverPull", message.clone());
-            event(Kind::Warning, "Failed", "Error: ErrImageNeverPull".to_owned());
+            event(EventType::Warning, "ErrImageNeverPull", message.clone());
+            event(EventType::Warning, "Failed", "Error: ErrImageNeverPull".to_owned());
             Err(steady("ErrImageNeverPull", message, now))
         }
         _ => pull(shared, pod, wanted, &full, pulls, now).await,
@@ -130,7 +130,7 @@ async fn pull(
     let event = |kind, reason: &str, text: String| {
         shared.events.container(pod, &wanted.name, kind, reason, text);
     };
-    event(Kind::Normal, "Pulling", format!("Pulling image {named:?}"));
+    event(EventType::Normal, "Pulling", format!("Pulling image {named:?}"));
     let asked = kijabi_base::clock::now();
     let _turn = shared.pulls.acquire().await;
     let begun = kijabi_base::clock::now();
@@ -143,8 +143,12 @@ async fn pull(
     let image = match pulled {
         Ok(()) => shared.runtime.image(full).await.ok().flatten(),
         Err(message) => {
-            event(Kind::Warning, "Failed", format!("Failed to pull image {named:?}: {message}"));
-            event(Kind::Warning, "Failed", "Error: ErrImagePull".to_owned());
+            event(
+                EventType::Warning,
+                "Failed",
+                format!("Failed to pull image {named:?}: {message}"),
+            );
+            event(EventType::Warning, "Failed", "Error: ErrImagePull".to_owned());
             let backoff = pulls.entry(full.to_owned()).or_default();
             backoff.tried(now, now);
             let held = Waiting {
@@ -163,7 +167,7 @@ async fn pull(
     pulls.remove(full);
     let end = kijabi_base::clock::now();
     event(
-        Kind::Normal,
+        EventType::Normal,
         "Pulled",
         format!(
             "Successfully pulled image {named:?} in {} ({} including waiting). Image size: {} bytes.",

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 use super::backoff::{Millis, go_duration, left};
 use super::ephemeral::ephemeral_containers;
 use super::{Local, Waiting};
+use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, Sandbox};
 
 /// The annotation that tells whether a container still is what the pod asks for.
@@ -19,7 +20,7 @@ pub const HASH: &str = "io.kubernetes.container.hash";
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum SyncStep {
     /// Make a sandbox.
     RunSandbox {
         /// Its number, from 0.
@@ -64,7 +65,7 @@ pub enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// In order; the first that fails ends the round.
-    pub steps: Vec<Step>,
+    pub steps: Vec<SyncStep>,
     /// Containers that wait for their back-off, with what their status shows.
     pub held: BTreeMap<String, Waiting>,
     /// The earliest end of a back-off.
@@ -136,26 +137,6 @@ impl Policy {
     }
 }
 
-/// Whether an init container stays up beside the others ("sidecar").
-pub fn is_sidecar(container: &Wanted) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
-}
-
-/// The pod's init containers.
-pub fn init_containers(pod: &Pod) -> &[Wanted] {
-    pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default()
-}
-
-/// The pod's containers.
-pub fn app_containers(pod: &Pod) -> &[Wanted] {
-    pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default()
-}
-
-/// The pod's containers, then its init containers.
-pub fn all_containers(pod: &Pod) -> impl Iterator<Item = &Wanted> {
-    app_containers(pod).iter().chain(init_containers(pod))
-}
-
 /// Whether the pod's phase is `Succeeded` or `Failed`.
 pub fn has_ended(pod: &Pod) -> bool {
     matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Succeeded" | "Failed"))
@@ -217,14 +198,14 @@ pub fn finished(view: View<'_>) -> bool {
 /// A finished pod keeps its dead containers, for their logs; the rest is stopped.
 fn stop_all(view: View<'_>, plan: &mut Plan) {
     for container in view.observed.containers.iter().filter(|it| it.state == RunState::Running) {
-        plan.steps.push(Step::Kill {
+        plan.steps.push(SyncStep::Kill {
             id: container.id.clone(),
             name: container.name.clone(),
             message: format!("Stopping container {}", container.name),
         });
     }
     for sandbox in view.observed.sandboxes.iter().filter(|it| it.ready) {
-        plan.steps.push(Step::StopSandbox { id: sandbox.id.clone() });
+        plan.steps.push(SyncStep::StopSandbox { id: sandbox.id.clone() });
     }
 }
 
@@ -233,7 +214,7 @@ fn new_sandbox(view: View<'_>, plan: &mut Plan) {
     // Also one that is down: after a reboot only a stop gives its address back.
     for (index, sandbox) in view.observed.sandboxes.iter().enumerate() {
         if index == 0 || sandbox.ready {
-            plan.steps.push(Step::StopSandbox { id: sandbox.id.clone() });
+            plan.steps.push(SyncStep::StopSandbox { id: sandbox.id.clone() });
         }
     }
     if let Some(left) = left(view.local.sandbox_retry_at, view.now) {
@@ -241,7 +222,7 @@ fn new_sandbox(view: View<'_>, plan: &mut Plan) {
         return;
     }
     let attempt = view.observed.sandboxes.first().map_or(0, |newest| newest.attempt + 1);
-    plan.steps.push(Step::RunSandbox { attempt });
+    plan.steps.push(SyncStep::RunSandbox { attempt });
 }
 
 fn containers(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
@@ -315,14 +296,22 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
     match latest.state {
         RunState::Running => {
             if let Some(message) = reason_to_kill(view, wanted, latest) {
-                plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
+                plan.steps.push(SyncStep::Kill {
+                    id: latest.id.clone(),
+                    name: name.clone(),
+                    message,
+                });
                 if is_outdated(wanted, latest) && !policy.restarts_container(wanted, 0) {
                     // A new image replaces the container even where an exit would be final.
                     start(view, wanted, latest.attempt + 1, None, plan);
                 }
             } else if super::resize::needs_restart(view.pod, wanted, &latest.id, view.local) {
                 let message = format!("Container {name} resize requires restart");
-                plan.steps.push(Step::Kill { id: latest.id.clone(), name: name.clone(), message });
+                plan.steps.push(SyncStep::Kill {
+                    id: latest.id.clone(),
+                    name: name.clone(),
+                    message,
+                });
                 // In the same move: the restart policy does not apply to this exit.
                 start(view, wanted, latest.attempt + 1, None, plan);
             }
@@ -335,10 +324,10 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
         }
         // Made but never started: the agent stopped in between. It is made again.
         RunState::Created => {
-            plan.steps.push(Step::RemoveContainer { id: latest.id.clone() });
+            plan.steps.push(SyncStep::RemoveContainer { id: latest.id.clone() });
             start(view, wanted, latest.attempt, None, plan);
         }
-        RunState::Unknown => plan.steps.push(Step::Kill {
+        RunState::Unknown => plan.steps.push(SyncStep::Kill {
             id: latest.id.clone(),
             name: name.clone(),
             message: format!("Container {name} is in unknown state, try killing it before restart"),
@@ -399,7 +388,7 @@ fn start(view: View<'_>, wanted: &Wanted, attempt: u32, ended: Option<Millis>, p
         plan.held.insert(name, failure.held.clone());
         return wait(plan, left);
     }
-    plan.steps.push(Step::Start { name, attempt, after: ended });
+    plan.steps.push(SyncStep::Start { name, attempt, after: ended });
 }
 
 /// `name_namespace(uid)`, the kubelet's way to name a pod in messages.
@@ -420,7 +409,7 @@ fn collect_garbage(view: View<'_>, plan: &mut Plan) {
         let dead = container.state == RunState::Exited;
         let earlier = seen.entry(&container.name).or_default();
         if dead && *earlier >= 1 {
-            plan.steps.push(Step::RemoveContainer { id: container.id.clone() });
+            plan.steps.push(SyncStep::RemoveContainer { id: container.id.clone() });
         } else {
             kept.push(&container.sandbox);
         }
@@ -428,7 +417,7 @@ fn collect_garbage(view: View<'_>, plan: &mut Plan) {
     }
     for sandbox in view.observed.sandboxes.iter().skip(1) {
         if !sandbox.ready && !kept.contains(&&sandbox.id) {
-            plan.steps.push(Step::RemoveSandbox { id: sandbox.id.clone() });
+            plan.steps.push(SyncStep::RemoveSandbox { id: sandbox.id.clone() });
         }
     }
 }

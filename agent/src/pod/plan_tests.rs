@@ -76,12 +76,12 @@ fn text(plan: &Plan) -> String {
         .steps
         .iter()
         .map(|step| match step {
-            Step::RunSandbox { attempt } => format!("sandbox {attempt}"),
-            Step::StopSandbox { id } => format!("stop {id}"),
-            Step::RemoveSandbox { id } => format!("remove {id}"),
-            Step::Start { name, attempt, .. } => format!("start {name}/{attempt}"),
-            Step::Kill { id, .. } => format!("kill {id}"),
-            Step::RemoveContainer { id } => format!("forget {id}"),
+            SyncStep::RunSandbox { attempt } => format!("sandbox {attempt}"),
+            SyncStep::StopSandbox { id } => format!("stop {id}"),
+            SyncStep::RemoveSandbox { id } => format!("remove {id}"),
+            SyncStep::Start { name, attempt, .. } => format!("start {name}/{attempt}"),
+            SyncStep::Kill { id, .. } => format!("kill {id}"),
+            SyncStep::RemoveContainer { id } => format!("forget {id}"),
         })
         .collect();
     words.extend(plan.held.iter().map(|(name, why)| format!("hold {name} {}", why.reason)));

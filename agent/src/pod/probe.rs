@@ -12,10 +12,10 @@ use k8s_openapi::api::core::v1::{Container as Wanted, Pod, Probe};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::plan::{app_containers, init_containers, is_sidecar};
 use super::worker::Worker;
 use super::{Local, Shared, http};
-use crate::events::Kind as EventKind;
+use crate::events::EventType;
+use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Observed, RunState};
 
 /// Findings waiting for the worker.
@@ -23,7 +23,7 @@ const FINDINGS_MAX: usize = 64;
 
 /// Which probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum ProbeKind {
     /// Has it come up?
     Startup,
     /// Does it serve?
@@ -32,7 +32,7 @@ pub(super) enum Kind {
     Liveness,
 }
 
-impl Kind {
+impl ProbeKind {
     fn name(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -47,7 +47,7 @@ impl Kind {
 pub(super) struct Finding {
     container: String,
     name: String,
-    kind: Kind,
+    kind: ProbeKind,
     /// The verdict, once its threshold is reached.
     verdict: Option<bool>,
     /// What a failed try said.
@@ -56,7 +56,7 @@ pub(super) struct Finding {
 
 /// The probes of one pod.
 pub(super) struct Probes {
-    tasks: BTreeMap<(String, Kind), JoinHandle<()>>,
+    tasks: BTreeMap<(String, ProbeKind), JoinHandle<()>>,
     sender: mpsc::Sender<Finding>,
     findings: mpsc::Receiver<Finding>,
 }
@@ -104,7 +104,7 @@ impl Probes {
             observed.containers.iter().any(|it| it.id == id && it.state == RunState::Running)
         };
         self.tasks.retain(|(id, kind), task| {
-            let keep = is_running(id) && !(stopping && *kind != Kind::Readiness);
+            let keep = is_running(id) && !(stopping && *kind != ProbeKind::Readiness);
             if !keep {
                 task.abort();
             }
@@ -118,12 +118,13 @@ impl Probes {
             }
             let started = local.is_started(wanted, &run.id);
             let due = [
-                (Kind::Startup, wanted.startup_probe.as_ref().filter(|_| !started)),
-                (Kind::Readiness, wanted.readiness_probe.as_ref().filter(|_| started)),
-                (Kind::Liveness, wanted.liveness_probe.as_ref().filter(|_| started)),
+                (ProbeKind::Startup, wanted.startup_probe.as_ref().filter(|_| !started)),
+                (ProbeKind::Readiness, wanted.readiness_probe.as_ref().filter(|_| started)),
+                (ProbeKind::Liveness, wanted.liveness_probe.as_ref().filter(|_| started)),
             ];
             for (kind, probe) in due {
-                let Some(probe) = probe.filter(|_| !stopping || kind == Kind::Readiness) else {
+                let Some(probe) = probe.filter(|_| !stopping || kind == ProbeKind::Readiness)
+                else {
                     continue;
                 };
                 let key = (run.id.clone(), kind);
@@ -175,17 +176,17 @@ impl Worker {
     pub(super) fn note(&mut self, pod: &Pod, finding: &Finding) {
         if let Some(failure) = &finding.failure {
             let text = format!("{} probe failed: {failure}", finding.kind.name());
-            self.shared.events.container(pod, &finding.name, EventKind::Warning, "Unhealthy", text);
+            self.shared.events.container(pod, &finding.name, EventType::Warning, "Unhealthy", text);
         }
         let Some(verdict) = finding.verdict else { return };
         let state = self.local.probes.entry(finding.container.clone()).or_default();
         match (finding.kind, verdict) {
-            (Kind::Startup, good) => {
+            (ProbeKind::Startup, good) => {
                 state.started = good;
                 state.startup_failed = !good;
             }
-            (Kind::Readiness, good) => state.ready = good,
-            (Kind::Liveness, good) => state.liveness_failed = !good,
+            (ProbeKind::Readiness, good) => state.ready = good,
+            (ProbeKind::Liveness, good) => state.liveness_failed = !good,
         }
     }
 }
@@ -196,7 +197,7 @@ struct Prober {
     sender: mpsc::Sender<Finding>,
     container: String,
     wanted: Wanted,
-    kind: Kind,
+    kind: ProbeKind,
     probe: Probe,
     ip: String,
 }
@@ -245,7 +246,9 @@ impl Prober {
                 }
             }
             // A startup probe has one verdict; so has a liveness probe that failed.
-            if reached && (self.kind == Kind::Startup || (self.kind == Kind::Liveness && !good)) {
+            if reached
+                && (self.kind == ProbeKind::Startup || (self.kind == ProbeKind::Liveness && !good))
+            {
                 return;
             }
             tokio::time::sleep(period.saturating_sub(begun.elapsed())).await;
@@ -290,7 +293,7 @@ impl Prober {
                     self.shared.events.container(
                         &self.pod,
                         &self.wanted.name,
-                        EventKind::Warning,
+                        EventType::Warning,
                         "ProbeWarning",
                         text,
                     );

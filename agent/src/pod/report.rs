@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
-use super::plan::{View, app_containers, init_containers};
+use super::plan::View;
 use super::status::{self, Context};
 use super::worker::Worker;
 use super::{Waiting, resize};
 use crate::api::ApiError;
 use crate::limits::{TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES};
+use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Observed, RunState};
 use crate::server::logs;
 use crate::time;

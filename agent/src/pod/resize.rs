@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{
     Container as Wanted, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
 };
 
-use super::plan::all_containers;
 use super::worker::Worker;
 use super::{Local, resources};
 use crate::cgroups::Limits;
-use crate::events::Kind;
+use crate::events::EventType;
+use crate::pod_spec::{all_containers, effective, pod_level};
 use crate::runtime::{Observed, RunState};
 use crate::stats::cgroup::Groups;
 use crate::time;
@@ -33,8 +33,8 @@ impl Actuated {
     pub(super) fn of(pod: &Pod, wanted: &Wanted) -> Self {
         Self {
             declared: wanted.resources.clone().unwrap_or_default(),
-            cpu: resources::effective(pod, wanted, "cpu"),
-            memory: resources::effective(pod, wanted, "memory"),
+            cpu: effective(pod, wanted, "cpu"),
+            memory: effective(pod, wanted, "memory"),
         }
     }
 }
@@ -53,15 +53,14 @@ pub(super) struct Progress {
 /// Whether two versions of a pod ask for different resources.
 pub(super) fn differs(one: &Pod, other: &Pod) -> bool {
     let mut pairs = all_containers(one).zip(all_containers(other));
-    resources::pod_level(one) != resources::pod_level(other)
-        || pairs.any(|(one, other)| one.resources != other.resources)
+    pod_level(one) != pod_level(other) || pairs.any(|(one, other)| one.resources != other.resources)
 }
 
 /// `pod` with the resources of `source`.
 pub(super) fn with_resources_of(pod: &Pod, source: &Pod) -> Pod {
     let mut pod = pod.clone();
     let spec = pod.spec.get_or_insert_default();
-    spec.resources = resources::pod_level(source).cloned();
+    spec.resources = pod_level(source).cloned();
     let containers = spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten());
     for (container, source) in containers.zip(all_containers(source)) {
         container.resources.clone_from(&source.resources);
@@ -92,7 +91,7 @@ pub(super) fn needs_restart(pod: &Pod, wanted: &Wanted, id: &str, local: &Local)
     let policies = wanted.resize_policy.iter().flatten();
     policies.filter(|it| it.restart_policy == "RestartContainer").any(|it| {
         let before = if it.resource_name == "cpu" { actuated.cpu } else { actuated.memory };
-        before != resources::effective(pod, wanted, &it.resource_name)
+        before != effective(pod, wanted, &it.resource_name)
     })
 }
 
@@ -129,16 +128,16 @@ impl Worker {
         let cgroup_changes = self.resize.cgroup.as_ref().is_some_and(|it| *it != target);
         if !self.resize.is_active && (cgroup_changes || !outdated.is_empty()) {
             self.resize.is_active = true;
-            self.shared.events.pod(pod, Kind::Normal, "ResizeStarted", "Pod resize started");
+            self.shared.events.pod(pod, EventType::Normal, "ResizeStarted", "Pod resize started");
         }
         let result = self.apply_resources(pod, &outdated, target).await;
         match &result {
             Ok(true) => {
-                self.resize.pod_level = resources::pod_level(pod).cloned();
+                self.resize.pod_level = pod_level(pod).cloned();
                 if std::mem::take(&mut self.resize.is_active) {
                     self.shared.events.pod(
                         pod,
-                        Kind::Normal,
+                        EventType::Normal,
                         "ResizeCompleted",
                         "Pod resize completed",
                     );
@@ -147,7 +146,7 @@ impl Worker {
             Err(error) if self.resize.error.is_none() => {
                 let reason =
                     if self.resize.is_active { "ResizeError" } else { "FailedCreatePodContainer" };
-                self.shared.events.pod(pod, Kind::Warning, reason, error);
+                self.shared.events.pod(pod, EventType::Warning, reason, error);
             }
             _ => {}
         }
@@ -207,7 +206,7 @@ impl Worker {
     /// Adds the resize conditions and pod-level resources to the status computed for `pod`.
     pub(super) fn describe_resize(&self, pod: &Pod, status: &mut PodStatus) {
         status.resources.clone_from(&self.resize.pod_level);
-        status.allocated_resources = resources::pod_level(pod).and_then(|it| it.requests.clone());
+        status.allocated_resources = pod_level(pod).and_then(|it| it.requests.clone());
         let mut add = |kind: &str, reason: Option<&str>, message: Option<String>| {
             let mut before = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
             let since =

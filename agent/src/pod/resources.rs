@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::plan::{all_containers, app_containers, init_containers, is_sidecar};
 use crate::cgroups::{CPU_PERIOD_MICROS, Limits};
 use crate::node::host::Host;
-use crate::quantity::{binary, milli, units};
+use crate::pod_spec::{
+    Bounds, all_containers, amount, app_containers, bounds, effective, init_containers, is_sidecar,
+    pod_level,
+};
+use crate::quantity::binary;
 use crate::runtime::Resources;
 
 /// Least quota the kernel takes: one millisecond a period.
@@ -19,29 +21,6 @@ const CPU_QUOTA_MIN: i64 = 1_000;
 
 /// The kernel's greatest quota.
 const CPU_QUOTA_MAX: i64 = (1 << 44) - 1;
-
-/// A request and a limit: millicores for `cpu`, otherwise bytes.
-type Bounds = (Option<i64>, Option<i64>);
-
-fn amount(list: Option<&BTreeMap<String, Quantity>>, name: &str) -> Option<i64> {
-    list?.get(name).and_then(if name == "cpu" { milli } else { units })
-}
-
-fn bounds(resources: Option<&ResourceRequirements>, name: &str) -> Bounds {
-    let limit = amount(resources.and_then(|it| it.limits.as_ref()), name).filter(|it| *it > 0);
-    (amount(resources.and_then(|it| it.requests.as_ref()), name).or(limit), limit)
-}
-
-/// The pod-level resources (KEP-2837).
-pub(super) fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
-    pod.spec.as_ref()?.resources.as_ref()
-}
-
-/// A container's request and limit. Without a limit of its own it has the pod-level one.
-pub(super) fn effective(pod: &Pod, wanted: &Wanted, name: &str) -> Bounds {
-    let (request, limit) = bounds(wanted.resources.as_ref(), name);
-    (request, limit.or(bounds(pod_level(pod), name).1))
-}
 
 fn overhead_of(pod: &Pod, name: &str) -> i64 {
     amount(pod.spec.as_ref().and_then(|it| it.overhead.as_ref()), name).unwrap_or(0)

@@ -11,8 +11,9 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::env::expand;
-use super::plan::{HASH, app_containers, hash_of, init_containers};
+use super::plan::{HASH, hash_of};
 use super::{NodeContext, PodError, files, resources};
+use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{
     ContainerSpec, Dns, Image, Mount, PortMapping, Profile, Propagation, SandboxSpec, Security,
     Sharing, label,

@@ -13,10 +13,9 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::jiff::Timestamp;
 
 use super::ephemeral::ephemeral_containers;
-use super::plan::{
-    Policy, View, app_containers, current_sandbox, init_containers, is_sidecar, runs_again,
-};
+use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
+use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, RunState};
 use crate::time::{from_nanos, time};
 

@@ -12,12 +12,12 @@ use futures::future::{join, join_all, try_join_all};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 
 use super::execute::grace_of;
-use super::plan::{app_containers, init_containers, is_sidecar};
 use super::worker::{Update, Worker};
 use super::{Shared, resources, status};
 use crate::api::ApiError;
-use crate::events::Kind;
+use crate::events::EventType;
 use crate::eviction::Order;
+use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, RuntimeError};
 
 /// Wait before a step of the end that failed is tried again.
@@ -58,7 +58,7 @@ impl Worker {
     /// Ends a pod that ran longer than its `activeDeadlineSeconds`. It stays in the API.
     pub(super) async fn end_over_deadline(&mut self, pod: &Pod) -> Duration {
         let text = "Pod was active on the node longer than the specified deadline";
-        self.shared.events.pod(pod, Kind::Normal, "DeadlineExceeded", text);
+        self.shared.events.pod(pod, EventType::Normal, "DeadlineExceeded", text);
         self.end_early(pod, Ending { reason: "DeadlineExceeded", message: text, condition: None })
             .await
     }
@@ -238,7 +238,7 @@ impl Shared {
             observed.containers.iter().filter(runs).partition(|it| find(it).is_some());
         for it in observed.containers.iter().filter(runs) {
             let text = format!("Stopping container {}", it.name);
-            self.events.container(pod, &it.name, Kind::Normal, "Killing", text);
+            self.events.container(pod, &it.name, EventType::Normal, "Killing", text);
         }
         let apps = apps.iter().map(|it| self.stop_container(uid, pod, &it.id, &it.name, grace));
         let hooks = sidecars.iter().filter_map(|it| {

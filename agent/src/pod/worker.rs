@@ -14,11 +14,12 @@ use tokio::sync::{Notify, watch};
 
 use super::admit::Refusal;
 use super::backoff::{Millis, go_duration};
-use super::plan::{self, Plan, Step, View};
+use super::plan::{self, Plan, SyncStep, View};
 use super::probe::Probes;
 use super::{Local, Shared, Waiting};
-use crate::events::Kind;
+use crate::events::EventType;
 use crate::limits::RESYNC_EVERY;
+use crate::pod_spec::all_containers;
 use crate::runtime::{Observed, RunState};
 use crate::volume::{Mounted, Places};
 
@@ -236,7 +237,7 @@ impl Worker {
         let mut steps = Vec::new();
         for it in &observed.containers {
             if it.state == RunState::Running {
-                steps.push(Step::Kill {
+                steps.push(SyncStep::Kill {
                     id: it.id.clone(),
                     name: it.name.clone(),
                     message: format!("Stopping container {}", it.name),
@@ -244,12 +245,12 @@ impl Worker {
             }
         }
         for sandbox in observed.sandboxes.iter().filter(|it| it.ready) {
-            steps.push(Step::StopSandbox { id: sandbox.id.clone() });
+            steps.push(SyncStep::StopSandbox { id: sandbox.id.clone() });
         }
         // What an evicted pod has written must not cost others their place.
         if pod.status.as_ref().and_then(|it| it.reason.as_deref()) == Some("Evicted") {
             let all = observed.containers.iter();
-            steps.extend(all.map(|it| Step::RemoveContainer { id: it.id.clone() }));
+            steps.extend(all.map(|it| SyncStep::RemoveContainer { id: it.id.clone() }));
         }
         let outcome = self.execute(pod, observed, &steps).await;
         self.give_back_volumes().await;
@@ -291,19 +292,21 @@ impl Worker {
                         "Back-off restarting failed container {name} in pod {}",
                         plan::pod_id(pod)
                     );
-                    event(Kind::Warning, "BackOff", text);
+                    event(EventType::Warning, "BackOff", text);
                     let wait = self.local.restarts.get(name).map(|it| go_duration(it.wait()));
                     tracing::debug!(pod = %self.uid, name, ?wait, "crash loop");
                 }
                 "ImagePullBackOff" => {
-                    let image = plan::app_containers(pod)
-                        .iter()
-                        .chain(plan::init_containers(pod))
+                    let image = all_containers(pod)
                         .find(|it| it.name == *name)
                         .and_then(|it| it.image.clone())
                         .unwrap_or_default();
-                    event(Kind::Normal, "BackOff", format!("Back-off pulling image {image:?}"));
-                    event(Kind::Warning, "Failed", "Error: ImagePullBackOff".to_owned());
+                    event(
+                        EventType::Normal,
+                        "BackOff",
+                        format!("Back-off pulling image {image:?}"),
+                    );
+                    event(EventType::Warning, "Failed", "Error: ImagePullBackOff".to_owned());
                 }
                 _ => {}
             }
@@ -340,14 +343,14 @@ impl Worker {
                 Ok(())
             }
             Err(error) if needed && self.places.is_empty() => {
-                self.shared.events.pod(pod, Kind::Warning, "FailedMount", error.to_string());
+                self.shared.events.pod(pod, EventType::Warning, "FailedMount", error.to_string());
                 let wait = self.mount_retry;
                 self.mount_retry = (wait * 2).min(MOUNT_RETRY_MAX);
                 Err(wait)
             }
             Err(error) => {
                 // Containers go on with what was there; the next refresh may do better.
-                self.shared.events.pod(pod, Kind::Warning, "FailedMount", error.to_string());
+                self.shared.events.pod(pod, EventType::Warning, "FailedMount", error.to_string());
                 self.prepared_at = Some(kijabi_base::clock::now());
                 Ok(())
             }
@@ -371,5 +374,7 @@ fn asks_for_other_files(before: &Pod, after: &Pod) -> bool {
 
 /// Whether a plan makes something that volumes must be there for.
 fn needs_volumes(plan: &Plan) -> bool {
-    plan.steps.iter().any(|step| matches!(step, Step::RunSandbox { .. } | Step::Start { .. }))
+    plan.steps
+        .iter()
+        .any(|step| matches!(step, SyncStep::RunSandbox { .. } | SyncStep::Start { .. }))
 }

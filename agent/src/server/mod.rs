@@ -39,7 +39,7 @@ pub(crate) use self::rotation::rotate_logs;
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX, SERVER_CONNECTIONS_MAX};
 use crate::pod::Shared;
 use crate::pod::ephemeral::ephemeral_containers;
-use crate::pod::plan::{app_containers, init_containers};
+use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, time};
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 pub(crate) use self::mirror::{Mirrors, is_mirror, publish};
 use crate::limits::MANIFEST_BYTES_MAX;
-use crate::pod::plan::{all_containers, app_containers};
+use crate::pod_spec::{all_containers, app_containers};
 
 const HASH: &str = "kubernetes.io/config.hash";
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use rustix::mount::MountFlags;
 
-use crate::pod::plan::all_containers;
+use crate::pod_spec::all_containers;
 use crate::quantity::units;
 
 /// Mounts a hugetlbfs at `place` unless one is there. The pod must request pages of that size.

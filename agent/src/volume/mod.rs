@@ -37,8 +37,8 @@ use crate::api::ObjectSource;
 use crate::containerd::Paths;
 use crate::containerd::teardown::{mounts_below, unmount_below};
 use crate::csi::Drivers;
+use crate::downward::Around;
 use crate::dra::ResourceClaims;
-use crate::pod::fields::Around;
 use crate::quantity::units;
 
 /// Where volumes are, and what is remembered for their refresh. Clones share it.

@@ -253,13 +253,13 @@ mod tests {
     use super::*;
     use crate::api::ApiError;
 
-    type Change = Result<Option<ConfigMap>, ApiError>;
+    type WatchResult = Result<Option<ConfigMap>, ApiError>;
 
     /// Watches that the test feeds, counted.
     #[derive(Default)]
     struct Api {
         opened: AtomicUsize,
-        feeds: Mutex<Vec<mpsc::UnboundedSender<Change>>>,
+        feeds: Mutex<Vec<mpsc::UnboundedSender<WatchResult>>>,
     }
 
     impl Api {
@@ -273,7 +273,7 @@ mod tests {
             shelf.take(("n".to_owned(), "m".to_owned()), open, |it| it.immutable == Some(true))
         }
 
-        fn tell(&self, change: Change) {
+        fn tell(&self, change: WatchResult) {
             self.feeds.lock().last().unwrap().unbounded_send(change).unwrap();
         }
 

@@ -13,8 +13,8 @@ use super::mounted::Mounted;
 use super::owners::Owners;
 use super::tokens::Tokens;
 use crate::api::ObjectSource;
+use crate::downward::{self, Around};
 use crate::limits::VOLUME_PAYLOAD_BYTES;
-use crate::pod::fields::{self, Around};
 
 /// Mode of a file when nothing says otherwise.
 const MODE: i32 = 0o644;
@@ -188,8 +188,8 @@ fn add_downward(
 ) -> Result<(), String> {
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(reference), _) => fields::field(from.pod, from.around, &reference.field_path)?,
-            (None, Some(selector)) => fields::resource(from.pod, from.around, selector, None)?,
+            (Some(reference), _) => downward::field(from.pod, from.around, &reference.field_path)?,
+            (None, Some(selector)) => downward::resource(from.pod, from.around, selector, None)?,
             (None, None) => return Err(format!("{}: no field is named", item.path)),
         };
         insert(files, &item.path, text.into_bytes(), item.mode.unwrap_or(mode));

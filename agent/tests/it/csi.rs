@@ -37,11 +37,11 @@ struct Capabilities {
 #[derive(Clone, PartialEq, Message)]
 struct Capability {
     #[prost(message, optional, tag = "1")]
-    rpc: Option<Kind>,
+    rpc: Option<RpcCapability>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Kind {
+struct RpcCapability {
     #[prost(int32, tag = "1")]
     kind: i32,
 }
@@ -74,7 +74,8 @@ fn answer(data: &Path, path: &str, body: &[u8]) -> Vec<u8> {
         .encode_to_vec(),
         "NodeGetInfo" => Text { one: "here".into(), ..Text::default() }.encode_to_vec(),
         "NodeGetCapabilities" => {
-            Capabilities { all: vec![Capability { rpc: Some(Kind { kind: 1 }) }] }.encode_to_vec()
+            Capabilities { all: vec![Capability { rpc: Some(RpcCapability { kind: 1 }) }] }
+                .encode_to_vec()
         }
         "NodeStageVolume" => {
             let volume: Text = decoded(body);

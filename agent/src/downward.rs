@@ -8,8 +8,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceFieldSelector};
 
-use super::plan::{app_containers, init_containers};
-use super::resources;
+use crate::pod_spec::{app_containers, effective, init_containers};
 use crate::quantity::{milli, units};
 
 /// What the fields need beside the pod.
@@ -101,7 +100,7 @@ pub(crate) fn resource(
         _ if name.starts_with("hugepages-") => 0,
         _ => return Err(unsupported()),
     };
-    let (request, limit) = resources::effective(pod, container, name);
+    let (request, limit) = effective(pod, container, name);
     let amount = if side == "limits" { limit.unwrap_or(of_node) } else { request.unwrap_or(0) };
     let by = if name == "cpu" {
         divisor.and_then(milli).unwrap_or(1_000)

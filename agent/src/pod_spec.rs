@@ -1,0 +1,51 @@
+//! Reads a pod's containers and their requests and limits from its spec. Pure.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+use crate::quantity::{milli, units};
+
+/// Whether an init container stays up beside the others ("sidecar").
+pub(crate) fn is_sidecar(container: &Container) -> bool {
+    container.restart_policy.as_deref() == Some("Always")
+}
+
+/// The pod's init containers.
+pub(crate) fn init_containers(pod: &Pod) -> &[Container] {
+    pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default()
+}
+
+/// The pod's containers.
+pub(crate) fn app_containers(pod: &Pod) -> &[Container] {
+    pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default()
+}
+
+/// The pod's containers, then its init containers.
+pub(crate) fn all_containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    app_containers(pod).iter().chain(init_containers(pod))
+}
+
+/// A request and a limit: millicores for `cpu`, otherwise bytes.
+pub(crate) type Bounds = (Option<i64>, Option<i64>);
+
+pub(crate) fn amount(list: Option<&BTreeMap<String, Quantity>>, name: &str) -> Option<i64> {
+    list?.get(name).and_then(if name == "cpu" { milli } else { units })
+}
+
+pub(crate) fn bounds(resources: Option<&ResourceRequirements>, name: &str) -> Bounds {
+    let limit = amount(resources.and_then(|it| it.limits.as_ref()), name).filter(|it| *it > 0);
+    (amount(resources.and_then(|it| it.requests.as_ref()), name).or(limit), limit)
+}
+
+/// The pod-level resources (KEP-2837).
+pub(crate) fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
+    pod.spec.as_ref()?.resources.as_ref()
+}
+
+/// A container's request and limit. Without a limit of its own it has the pod-level one.
+pub(crate) fn effective(pod: &Pod, container: &Container, name: &str) -> Bounds {
+    let (request, limit) = bounds(container.resources.as_ref(), name);
+    (request, limit.or(bounds(pod_level(pod), name).1))
+}
