@@ -88,7 +88,7 @@ Version: $debian_version
 Architecture: $arch
 Maintainer: The Kijabi authors
 Installed-Size: $(du --summarize --apparent-size --block-size=1K "$usr" | cut -f 1)
-Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, busybox-static, nftables, iproute2
+Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, busybox-static, nftables, iproute2, e2fsprogs
 Recommends: kubernetes-client | kubectl
 Section: admin
 Priority: optional

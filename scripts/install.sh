@@ -4,8 +4,9 @@ set -euo pipefail
 declare -A packages=(
     [network]="socat bind9-dnsutils dnsmasq-base redis-server"
     [figures]="iperf3 dnsperf"
+    [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils"
-    [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static curl"
+    [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox-static e2fsprogs curl"
     [lint]="python3 python3-pip"
     [test]="openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon"
 )

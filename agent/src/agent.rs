@@ -36,8 +36,8 @@ use crate::server::{Bound, rotate_logs};
 use crate::services::Directory;
 use crate::stats::Stats;
 use crate::volume::Volumes;
-use crate::volume::folders::Folders;
 use crate::volume::image::Mounter;
+use crate::volume::local_path::LocalPath;
 use crate::{Config, Error};
 
 /// How often our containerd is looked at.
@@ -162,8 +162,8 @@ fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown
         let registry = volumes.follow_drivers(Some(config.client.clone()), shutdown.clone());
         tasks::spawn("csi-drivers", registry);
     }
-    let folders = Folders::new(paths.volumes.clone(), &config.node_name);
-    tasks::spawn("local-volumes", folders.run(config.client.clone(), shutdown.clone()));
+    let local_path = LocalPath::new(paths.volumes.clone(), &config.node_name);
+    tasks::spawn("local-volumes", local_path.run(config.client.clone(), shutdown.clone()));
 }
 
 /// Keeps pods from filling the node up.

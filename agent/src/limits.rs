@@ -92,6 +92,10 @@ pub const NFS_MOUNT_MAX: Duration = Duration::from_secs(120);
 pub const VOLUME_DEPTH_MAX: usize = 512;
 /// Files of one volume that are counted to find out how much it holds; the others are not.
 pub const DISK_ENTRIES_MAX: u64 = 2_000_000;
+/// Smallest disk image of a `local-path` volume; its journal alone takes 4 MiB.
+pub const DISK_IMAGE_BYTES_MIN: u64 = 16 << 20;
+/// Largest margin above the eviction threshold that disk images leave free.
+pub const DISK_MARGIN_BYTES_MAX: u64 = 5 << 30;
 /// Parts of a subPath.
 pub const SUB_PATH_PARTS_MAX: usize = 64;
 /// Time for containerd to answer on its socket after a start.

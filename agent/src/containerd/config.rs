@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::Paths;
 use crate::Error;
 use crate::image::pause;
+use crate::node::machine::has_sys_resource;
 
 /// The folders where CNI plugins are looked for: Debian's, then the upstream one.
 const CNI_FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
@@ -68,7 +69,7 @@ disabled_plugins = [
         opt = quoted(&paths.containerd.join("opt")),
         runc = quoted(&paths.containerd.join("runc")),
         pause = pause::NAME,
-        restrict = !may_lower_oom_score(),
+        restrict = !has_sys_resource(),
         cni_bin = quoted(&cni_bin),
         cni_conf = quoted(&cni_conf),
         certs = quoted(&paths.certs),
@@ -92,16 +93,4 @@ pub(crate) fn snapshotter(data: &Path) -> &'static str {
     let nested = rustix::fs::statfs(data)
         .is_ok_and(|stat| stat.f_type as u64 & 0xffff_ffff == OVERLAYFS_MAGIC);
     if known && !nested { "overlayfs" } else { "native" }
-}
-
-/// Whether this process may give a process a lower OOM score than its own (CAP_SYS_RESOURCE).
-fn may_lower_oom_score() -> bool {
-    const CAP_SYS_RESOURCE: u32 = 24;
-    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("CapEff:"))
-            .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-            .is_some_and(|caps| caps & (1 << CAP_SYS_RESOURCE) != 0)
-    })
 }

@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 
 use http::{HeaderValue, Response, StatusCode, header};
+use kijabi_client::Key;
 use kube::ResourceExt as _;
+use rustix::fs::StatVfs;
 use serde_json::json;
 
 use super::figures::{JSON, PROMETHEUS};
@@ -13,6 +15,7 @@ use crate::limits::{LEASE_SECONDS, LOG_BYTES_MAX, LOG_FILES_MAX};
 use crate::pod::Shared;
 use crate::quantity::binary;
 use crate::runtime::RunState;
+use crate::volume::Volumes;
 
 fn document(content_type: HeaderValue, body: String) -> Response<Body> {
     let mut response = text(StatusCode::OK, body);
@@ -96,7 +99,26 @@ pub(super) async fn metrics(shared: &Shared) -> Response<Body> {
         "Kubernetes version",
         &[(format!("git_version={KUBELET_VERSION:?}"), 1)],
     );
+    if let Some(volumes) = &shared.volumes {
+        volume_stats(&mut out, volumes);
+    }
     document(PROMETHEUS, out)
+}
+
+fn volume_stats(out: &mut String, volumes: &Volumes) {
+    let usage = volumes.claim_usage();
+    let mut gauge = |name: &str, help: &str, value: fn(&StatVfs) -> u64| {
+        let samples = usage.iter().map(|(Key { namespace, name }, disk)| {
+            (format!("namespace={namespace:?},persistentvolumeclaim={name:?}"), value(disk))
+        });
+        family(out, &format!("kubelet_volume_stats_{name}"), help, &samples.collect::<Vec<_>>());
+    };
+    gauge("capacity_bytes", "Size of the volume", |it| it.f_blocks * it.f_frsize);
+    gauge("available_bytes", "Free space", |it| it.f_bavail * it.f_frsize);
+    gauge("used_bytes", "Used space", |it| it.f_blocks.saturating_sub(it.f_bfree) * it.f_frsize);
+    gauge("inodes", "Inodes of the volume", |it| it.f_files);
+    gauge("inodes_free", "Free inodes", |it| it.f_ffree);
+    gauge("inodes_used", "Used inodes", |it| it.f_files.saturating_sub(it.f_ffree));
 }
 
 pub(super) fn probes(shared: &Shared) -> Response<Body> {

@@ -15,8 +15,10 @@ use k8s_openapi::api::core::v1::{
 use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
+use rustix::fs::StatVfs;
 
-use super::folders::Folders;
+use super::local_path::{LocalPath, enforced_bytes};
+use super::sized::{self, SizedVolume};
 use super::{blocking, csi, expand, host_path, is_mounted, ownership};
 use crate::api::{ApiError, ObjectSource};
 use crate::csi::Drivers;
@@ -26,11 +28,14 @@ use crate::limits::{NFS_MOUNT_MAX, OBJECT_SYNC_MAX};
 /// there uses it, which can be a moment later.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
+/// Where NFS exports are mounted, relative to a pod's directory.
+const NFS_MOUNTS: &str = "volumes/kubernetes.io~nfs";
+
 /// What is ready for which pod, by its uid and the volume's name.
 #[derive(Clone)]
 pub(super) struct Claims {
     ready: Arc<Mutex<BTreeMap<(String, String), Ready>>>,
-    folders: Folders,
+    local_path: LocalPath,
     pub(super) drivers: Drivers,
 }
 
@@ -38,6 +43,7 @@ pub(super) struct Claims {
 #[derive(Clone)]
 enum Ready {
     Path(PathBuf),
+    Sized(SizedVolume),
     /// With the claim's capacity in bytes when it was last read.
     Csi(Arc<csi::Published>, Option<i64>),
 }
@@ -45,6 +51,8 @@ enum Ready {
 /// What stands behind a pod's volume.
 enum Behind {
     Folder(PathBuf),
+    /// A `local-path` volume with a size, and its claim.
+    Sized(PathBuf, Key),
     Device(PathBuf),
     HostPath(HostPathVolumeSource),
     Nfs(NFSVolumeSource, Vec<String>),
@@ -52,8 +60,8 @@ enum Behind {
 }
 
 impl Claims {
-    pub(super) fn new(folders: Folders, drivers: Drivers) -> Self {
-        Self { ready: Arc::default(), folders, drivers }
+    pub(super) fn new(local_path: LocalPath, drivers: Drivers) -> Self {
+        Self { ready: Arc::default(), local_path, drivers }
     }
 
     /// Whether a volume is one of those that are made ready here.
@@ -62,6 +70,14 @@ impl Claims {
             || volume.ephemeral.is_some()
             || volume.nfs.is_some()
             || volume.csi.is_some()
+    }
+
+    pub(super) fn usage(&self) -> BTreeMap<Key, StatVfs> {
+        let usage = |ready: &Ready| match ready {
+            Ready::Sized(volume) => Some((volume.claim.clone(), volume.usage()?)),
+            _ => None,
+        };
+        self.ready.lock().values().filter_map(usage).collect()
     }
 
     /// Ends the use of a pod's volumes.
@@ -89,6 +105,10 @@ impl Claims {
         };
         let place = match &mut ready {
             Ready::Path(path) => path.clone(),
+            Ready::Sized(sized) => {
+                Box::pin(sized.expand(self.drivers.client.get(), source)).await;
+                sized.place.clone()
+            }
             Ready::Csi(published, bytes) => {
                 if !is_new {
                     Box::pin(published.republish(&self.drivers, pod, source)).await?;
@@ -123,12 +143,16 @@ impl Claims {
         let place = match behind {
             Behind::HostPath(host) => blocking(move || host_path(&host)).await?,
             Behind::Device(path) => path,
-            Behind::Folder(path) => {
-                let mark = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
-                give_to_group(pod, volume, path, mark).await?
+            Behind::Folder(path) => give_to_group(pod, volume, path, folder).await?,
+            Behind::Sized(path, claim) => {
+                let target = folder.join(sized::MOUNTS).join(&volume.name);
+                let sized = SizedVolume::new(claim, path, target);
+                sized.mount(self.drivers.client.get(), source).await?;
+                give_to_group(pod, volume, sized.place.clone(), folder).await?;
+                return Ok(Ready::Sized(sized));
             }
             Behind::Nfs(nfs, options) => {
-                let target = folder.join("volumes/kubernetes.io~nfs").join(&volume.name);
+                let target = folder.join(NFS_MOUNTS).join(&volume.name);
                 mount_nfs(&nfs, options, target).await?
             }
             Behind::Csi(wanted) => {
@@ -165,16 +189,20 @@ impl Claims {
             return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
-        self.behind(persistent, is_read_only(volume))
+        match self.local_path.make_own(&persistent).await? {
+            Some(path) if enforced_bytes(&persistent).is_some() => {
+                Ok(Behind::Sized(path, Key::of(&found)))
+            }
+            _ => Self::behind(persistent, is_read_only(volume)),
+        }
     }
 
-    fn behind(&self, volume: PersistentVolume, read_only: bool) -> Result<Behind, String> {
+    fn behind(volume: PersistentVolume, read_only: bool) -> Result<Behind, String> {
         let name = volume.metadata.name.clone().unwrap_or_default();
-        let own = self.folders.make_own(&volume)?;
         let is_block = is_block(&volume);
         let mut spec = volume.spec.unwrap_or_default();
         if let Some(local) = spec.local {
-            let path = own.unwrap_or_else(|| local.path.into());
+            let path = PathBuf::from(local.path);
             let shown = path.display().to_string();
             let found = path.metadata().map_err(|_| format!("path {shown:?} does not exist"))?;
             return match (is_block, found.file_type().is_block_device()) {
@@ -197,6 +225,17 @@ impl Claims {
         }
         Err(format!("the kind of persistent volume {name:?} is not supported by this node"))
     }
+}
+
+/// Removes a pod's mount points of persistent data, and fails if one is in use. After that, deleting
+/// the pod's directory cannot reach such data, not even through a mount that was still under way.
+pub(super) fn remove_mount_points(folder: &Path) -> std::io::Result<()> {
+    for mounts in [NFS_MOUNTS, sized::MOUNTS].map(|it| folder.join(it)) {
+        if mounts.try_exists()? {
+            std::fs::read_dir(mounts)?.try_for_each(|entry| std::fs::remove_dir(entry?.path()))?;
+        }
+    }
+    Ok(())
 }
 
 fn is_block(volume: &PersistentVolume) -> bool {
@@ -261,8 +300,9 @@ async fn give_to_group(
     pod: &Pod,
     volume: &Volume,
     path: PathBuf,
-    mark: PathBuf,
+    folder: &Path,
 ) -> Result<PathBuf, String> {
+    let mark = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let only_top = context.and_then(|it| it.fs_group_change_policy.as_deref());
     let only_top = only_top == Some("OnRootMismatch");

@@ -1,7 +1,7 @@
 //! The node's part of volume expansion (KEP-284, KEP-1790).
 //!
-//! The external resizer grows the disk and the PersistentVolume, and marks the claim. The node then has
-//! the driver grow the file system and records the new capacity in the claim's status.
+//! A resizer grows the disk and the PersistentVolume, and marks the claim. The node then grows the file
+//! system and records the new capacity in the claim's status.
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus as Status,
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::Key;
 use kijabi_client::quantity::whole;
-use kijabi_client::volumes::annotation;
+use kijabi_client::volumes::{annotation, volume_of};
 use kube::api::{Api, PostParams};
 
 use super::csi::Published;
@@ -48,28 +48,41 @@ pub(super) async fn reconcile(
         *known_bytes = Some(bytes);
         return Ok(());
     }
-    let persistent = source.volume(&volume.wanted.name).await.map_err(|it| it.to_string())?;
-    let Some(size) = persistent.and_then(|it| it.spec?.capacity?.remove(STORAGE)) else {
-        return Ok(());
-    };
-    let outcome = volume.expand(&driver, whole(&size), source).await;
+    let grow = |bytes| volume.expand(&driver, bytes, source);
+    *known_bytes = Some(finish(client, claim, source, grow).await?);
+    Ok(())
+}
+
+/// Has `grow` bring the file system to the PersistentVolume's size in bytes, which is returned, and
+/// records the outcome in the claim.
+pub(super) async fn finish<F: Future<Output = Result<(), String>>>(
+    client: &kube::Client,
+    mut claim: PersistentVolumeClaim,
+    source: &dyn ObjectSource,
+    grow: impl FnOnce(i64) -> F,
+) -> Result<i64, String> {
+    let name = volume_of(&claim).ok_or("the claim is not bound")?;
+    let persistent = source.volume(name).await.map_err(|it| it.to_string())?;
+    let size = persistent.and_then(|it| it.spec?.capacity?.remove(STORAGE));
+    let size = size.ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
+    let bytes = whole(&size);
+    let outcome = grow(bytes).await;
+    let status = claim.status.get_or_insert_default();
     match &outcome {
-        Ok(()) => {
-            *known_bytes = Some(whole(&size));
-            mark_finished(status, size);
-        }
+        Ok(()) => mark_finished(status, size),
         Err(error) => mark_failed(status, error),
     }
+    let key = Key::of(&claim);
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
     claims
         .replace_status(&key.name, &PostParams::default(), &claim)
         .await
         .map_err(|it| it.to_string())?;
-    outcome
+    outcome.map(|()| bytes)
 }
 
 /// Resizers from before KEP-1790 set the condition only.
-fn is_pending(status: &Status) -> bool {
+pub(super) fn is_pending(status: &Status) -> bool {
     match status.allocated_resource_statuses.as_ref().and_then(|it| it.get(STORAGE)) {
         Some(state) => state == "NodeResizePending" || state == "NodeResizeInProgress",
         None => status.conditions.iter().flatten().any(|it| it.type_ == PENDING),

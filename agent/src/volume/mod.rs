@@ -7,14 +7,16 @@
 pub mod atomic;
 pub(crate) mod claim;
 mod csi;
+mod disk_image;
 mod expand;
-pub(crate) mod folders;
 mod huge_pages;
 pub(crate) mod image;
+pub(crate) mod local_path;
 mod mounted;
 mod owners;
 mod ownership;
 pub mod payload;
+mod sized;
 pub mod sub_path;
 mod tokens;
 
@@ -25,10 +27,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
 use kijabi_base::tasks::Shutdown;
+use kijabi_client::Key;
+use rustix::fs::StatVfs;
 use rustix::mount::MountFlags;
 
 use self::claim::Claims;
-use self::folders::Folders;
+use self::local_path::LocalPath;
 pub(crate) use self::mounted::Mounted;
 use self::owners::Owners;
 use self::payload::Ingredients;
@@ -73,7 +77,7 @@ impl Volumes {
             tokens: Arc::default(),
             objects: Arc::default(),
             claims: Claims::new(
-                Folders::new(paths.volumes.clone(), node),
+                LocalPath::new(paths.volumes.clone(), node),
                 Drivers::new(kubelet_dir, node),
             ),
         }
@@ -94,6 +98,11 @@ impl Volumes {
     /// The pods' resource claims, whose checkpoints live in the pods' directories.
     pub(crate) fn resource_claims(&self) -> ResourceClaims<'_> {
         ResourceClaims { pods: &self.pods, registry: &self.claims.drivers }
+    }
+
+    /// The usage of the mounted `local-path` disk images, by claim.
+    pub(crate) fn claim_usage(&self) -> BTreeMap<Key, StatVfs> {
+        self.claims.usage()
     }
 
     /// Begins to watch the ConfigMaps and Secrets that a pod mounts.
@@ -242,7 +251,10 @@ impl Volumes {
         let mounts = folder.clone();
         blocking(move || unmount_below(&mounts).map_err(|error| error.to_string())).await?;
         self.claims.give_back(uid).await?;
-        blocking(move || std::fs::remove_dir_all(&folder).map_err(|error| error.to_string())).await
+        let remove = move || {
+            claim::remove_mount_points(&folder).and_then(|()| std::fs::remove_dir_all(&folder))
+        };
+        blocking(move || remove().map_err(|error| error.to_string())).await
     }
 
     /// Deletes a pod's logs.

@@ -39,6 +39,13 @@ def persistent_volume(name, size="8Mi", **spec):
     }
 
 
+def resync(api, pod):
+    """Any change of a pod makes its node look at its volumes before the minute is over."""
+    api.pods.update(
+        pod, lambda it: it["metadata"].update(annotations={"seen": it["metadata"]["resourceVersion"]})
+    )
+
+
 def wait_event(api, text):
     eventually(
         lambda: any(text in event.get("message", "") for event in api.events.list()), f"the event {text!r}"

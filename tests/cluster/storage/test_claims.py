@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness import eventually, lab
+from harness import condition, eventually, lab
 from harness.storage import claim, loop_device, mounting, persistent_volume, wait_event, with_device
 
 NODE = lab.WORKERS[1]
@@ -23,14 +23,77 @@ def local_claim(api, path, **spec):
     api.persistentvolumeclaims.create(claim("data", **spec))
 
 
-def test_the_default_class_provisions_expands_protects_and_deletes(api, kubectl):
+def write(mebibytes, file="data/ballast"):
+    return f"dd if=/dev/zero of={file} bs=1M count={mebibytes} conv=fsync 2>&1"
+
+
+def volume_path(api, name):
+    volume = api.persistentvolumeclaims.get(name)["spec"]["volumeName"]
+    return Path(api.persistentvolumes.get(volume)["spec"]["local"]["path"])
+
+
+def test_a_full_volume_of_the_default_class_affects_nobody_else(api):
+    for name in ("data", "other"):
+        api.persistentvolumeclaims.create(claim(name, "32Mi"))
+    api.start(mounting("filler", {"data": "data"}, securityContext={"runAsUser": 1000}))
+    node = api.start(mounting("neighbour", {"data": "data", "other": "other"}))["spec"]["nodeName"]
+    image = volume_path(api, "data")
+    assert image.stat().st_blocks * 512 >= 32 << 20, "the space is reserved"
+    assert api.exec("neighbour", "ls -A data") == ""
+
+    assert "No space left on device" in api.exec("filler", f"! {write(200)}")
+    assert image.stat().st_blocks * 512 < 33 << 20
+    assert int(api.exec("neighbour", "stat -c %s data/ballast")) > 24 << 20
+    api.exec("neighbour", write(20, "other/file"))
+    assert condition(api.nodes.get(node), "Ready")["status"] == "True"
+    metrics = api.request("GET", api.nodes.path(f"{node}/proxy/metrics")).text
+    series = f'kubelet_volume_stats_used_bytes{{namespace="{api.namespace}",persistentvolumeclaim="data"}}'
+    assert int(metrics.split(series)[1].split()[0]) > 24 << 20
+
+    api.pods.delete_collection()
+    api.persistentvolumeclaims.delete_collection()
+    api.persistentvolumes.wait_gone(image.name)
+    assert not image.exists()
+    eventually(lambda: image.name not in lab.run("losetup", "--list"))
+
+
+def test_a_claim_that_is_larger_than_the_disk_gets_nothing(api):
+    api.persistentvolumeclaims.create(claim("data", "7Ei"))
+    api.pods.create(mounting("greedy", {"data": "data"}))
+    wait_event(api, "the node's disk has no room")
+    assert not volume_path(api, "data").exists()
+
+
+def test_expansion_recovers_from_a_request_that_does_not_fit(api):
     claims = api.persistentvolumeclaims
-    claims.create(claim("data"))
+    claims.create(claim("data", "16Mi"))
+    api.run(mounting("writer", {"data": "data"}, f"echo kept >data/file; ! {write(30)}"))
+    claims.patch("data", claim("data", "1Pi"))
+    wait_event(api, "waiting for an external controller to expand this PVC")
+    claims.wait_condition("data", "FileSystemResizePending")
+    assert api.run(mounting("reader", {"data": "data"}, "cat data/file")) == "kept\n"
+    assert "no room" in condition(claims.get("data"), "NodeResizeError")["message"]
+
+    # Growing a mounted file system takes a capability that test machines may lack; see vm/.
+    api.pods.delete_collection()
+    eventually(lambda: not lab.run("losetup", "--associated", volume_path(api, "data")))
+    claims.patch("data", claim("data", "64Mi"))
+    claims.wait("data", lambda it: it["status"]["allocatedResources"] == {"storage": "64Mi"})
+    assert "kept" in api.run(mounting("grown", {"data": "data"}, f"cat data/file; {write(30)}"))
+    status = claims.get("data")["status"]
+    assert status["capacity"] == {"storage": "64Mi"} and not status.get("conditions")
+
+
+def test_a_directory_volume_is_provisioned_expanded_protected_and_deleted(api, kubectl):
+    changes = {"metadata": {"name": api.namespace}, "parameters": {"enforceSize": "false"}}
+    api.storageclasses.create(api.storageclasses.get("local-path") | changes)
+    claims = api.persistentvolumeclaims
+    claims.create(claim("data", storageClassName=api.namespace))
     wait_event(api, "waiting for first consumer")
     api.run(mounting("writer", {"data": "data"}, "echo kept >data/file"))
     api.start(mounting("reader", {"data": "data"}))
     volume = claims.get("data")["spec"]["volumeName"]
-    directory = Path(api.persistentvolumes.get(volume)["spec"]["local"]["path"])
+    directory = volume_path(api, "data")
 
     claims.patch("data", claim("data", "16Mi"))
     eventually(lambda: kubectl("get pvc data --no-headers").split()[1:4] == ["Bound", volume, "16Mi"])

@@ -7,7 +7,7 @@ import pytest
 
 from harness import condition, eventually, lab, serial
 from harness.csi import Driver, Message
-from harness.storage import claim, loop_device, mounting, persistent_volume, wait_event, with_device
+from harness.storage import claim, loop_device, mounting, persistent_volume, resync, wait_event, with_device
 
 W1, W2 = lab.WORKERS
 
@@ -48,13 +48,6 @@ def provision(api, mode="Filesystem", **csi):
         )
     )
     claims.wait("data", lambda it: it["status"]["phase"] == "Bound")
-
-
-def resync(api, pod):
-    """Any change of a pod makes its node look at its volumes before the minute is over."""
-    api.pods.update(
-        pod, lambda it: it["metadata"].update(annotations={"seen": it["metadata"]["resourceVersion"]})
-    )
 
 
 def test_a_volume_moves_only_after_it_is_unmounted(api, driver):

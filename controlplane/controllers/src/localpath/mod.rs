@@ -12,6 +12,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::time::now_time;
 use kijabi_client::volumes::{
     PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER, annotation, class_of_claim, phase_of,
     volume_of,
@@ -50,7 +51,8 @@ pub(crate) fn start(context: &Context) {
     let to = queue.clone();
     claims.subscribe(move |change| {
         let claim = change.latest();
-        if is_asked(claim) {
+        // A retained volume may be bound to a claim that never asked for one.
+        if is_asked(claim) || volume_of(claim).is_some() {
             to.add(Key::of(&**claim));
         }
     });
@@ -153,7 +155,7 @@ impl LocalPath {
         Ok(())
     }
 
-    /// Grants a larger request. A directory has no size, so only the two objects change.
+    /// Grants a larger request. It may be lowered again as long as the node has not fulfilled it.
     async fn expand(
         &self,
         claim: &PersistentVolumeClaim,
@@ -162,15 +164,17 @@ impl LocalPath {
         let Some(size) = plan::expansion(claim, volume).filter(|_| is_ours(volume)) else {
             return Ok(());
         };
-        let (mut claim, mut volume) = (claim.clone(), volume.clone());
-        let capacity = [("storage".to_owned(), size)];
-        volume.spec.get_or_insert_default().capacity = Some(capacity.clone().into());
-        claim.status.get_or_insert_default().capacity = Some(capacity.into());
+        let (mut marked, mut grown) = (claim.clone(), volume.clone());
+        grown.spec.get_or_insert_default().capacity = Some([("storage".to_owned(), size)].into());
+        plan::mark_expanded(marked.status.get_or_insert_default(), &grown, now_time());
+        if marked == *claim && grown == *volume {
+            return Ok(());
+        }
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        volumes.replace(&Key::of(&volume).name, &PostParams::default(), &volume).await?;
-        let Key { namespace, name } = Key::of(&claim);
+        volumes.replace(&Key::of(volume).name, &PostParams::default(), &grown).await?;
+        let Key { namespace, name } = Key::of(claim);
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
-        claims.replace_status(&name, &PostParams::default(), &claim).await?;
+        claims.replace_status(&name, &PostParams::default(), &marked).await?;
         Ok(())
     }
 

@@ -2,9 +2,13 @@
 //!
 //! Owns: what a local volume looks like. Must not know: the API.
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+    PersistentVolumeClaimStatus,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_client::events::reference_to;
 use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation};
@@ -12,9 +16,11 @@ use serde_json::json;
 
 use super::{FINALIZER, NODE_LABEL, PROVISIONER, ROOT_NOTE};
 
+const RESIZE_PENDING: &str = "FileSystemResizePending";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// The volume for a claim: a folder of the node that the scheduler has chosen.
+/// The volume for a claim: a path on the node that the scheduler has chosen. With an `fsType` the
+/// node makes a file system of the claim's size there, and otherwise a directory.
 pub(crate) fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -44,6 +50,12 @@ pub(crate) fn volume(
         return Err(format!("node {name:?} has no room for local volumes"));
     };
     let size = spec.resources.and_then(|resources| resources.requests?.get("storage").cloned());
+    let enforce_size = class.parameters.as_ref().and_then(|it| it.get("enforceSize"));
+    let fs_type = match enforce_size.map(String::as_str) {
+        None | Some("true") => Some("ext4"),
+        Some("false") => None,
+        Some(other) => return Err(format!("invalid value {other:?} for parameter enforceSize")),
+    };
     let volume = volume_name(claim);
     let volume = json!({
         "metadata": {
@@ -56,7 +68,7 @@ pub(crate) fn volume(
             "accessModes": modes,
             "capacity": {"storage": size},
             "claimRef": reference_to(claim),
-            "local": {"path": format!("{root}/{volume}")},
+            "local": {"path": format!("{root}/{volume}"), "fsType": fs_type},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
                 {"key": HOSTNAME, "operator": "In", "values": [hostname]}]}]}},
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
@@ -81,6 +93,33 @@ pub(super) fn expansion(
     let granted = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?;
     let is_bound = kijabi_client::volumes::is_bound_to(volume, claim);
     (is_bound && whole(requested) > whole(granted)).then(|| requested.clone())
+}
+
+/// Notes in a claim's status that its volume has a new capacity. A directory has no size, so it is done
+/// at once; a file system waits for its node.
+pub(super) fn mark_expanded(
+    status: &mut PersistentVolumeClaimStatus,
+    volume: &PersistentVolume,
+    now: Time,
+) {
+    let Some(spec) = &volume.spec else { return };
+    status.allocated_resources.clone_from(&spec.capacity);
+    if spec.local.as_ref().is_none_or(|local| local.fs_type.is_none()) {
+        status.capacity.clone_from(&spec.capacity);
+        return;
+    }
+    status.allocated_resource_statuses =
+        Some([("storage".to_owned(), "NodeResizePending".to_owned())].into());
+    let conditions = status.conditions.get_or_insert_default();
+    if conditions.iter().all(|it| it.type_ != RESIZE_PENDING) {
+        conditions.push(PersistentVolumeClaimCondition {
+            type_: RESIZE_PENDING.to_owned(),
+            status: "True".to_owned(),
+            message: Some("The node grows the file system when a pod uses the volume.".to_owned()),
+            last_transition_time: Some(now),
+            ..PersistentVolumeClaimCondition::default()
+        });
+    }
 }
 
 #[cfg(test)]

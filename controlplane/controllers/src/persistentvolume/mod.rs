@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
+use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{class_of_volume, phase_of, volume_of};
 use kijabi_client::{Cache, Key, WorkQueue};
 
@@ -51,6 +53,7 @@ pub(crate) fn start(context: &Context) {
             wake_pending(&all, &to, class);
         }
     });
+    announce_expansions(&claims, context.recorder("volume_expand"));
     let binder = Binder {
         client: context.client.clone(),
         claims,
@@ -61,6 +64,23 @@ pub(crate) fn start(context: &Context) {
     };
     worker::spawn(context, caches, Arc::new(binder), queue, limits::WORKERS);
     protection::start(context);
+}
+
+/// Tells the owner of a claim whose request was raised what it waits for. This is all that Kubernetes'
+/// expand controller does for volumes with a resizer of their own, and there are no others here.
+fn announce_expansions(claims: &Cache<PersistentVolumeClaim>, events: Recorder) {
+    let requested = |claim: &PersistentVolumeClaim| {
+        claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage").map(whole)
+    };
+    claims.subscribe(move |change| {
+        if let (Some(old), Some(new)) = (&change.old, &change.new)
+            && old.metadata.uid == new.metadata.uid
+            && requested(new) > requested(old)
+        {
+            let message = "waiting for an external controller to expand this PVC".to_owned();
+            events.note(&**change.latest(), EventType::Normal, "ExternalExpanding", "", message);
+        }
+    });
 }
 
 /// Claims of a class that have no volume yet.

@@ -1,6 +1,6 @@
-//! The folders of this node that are volumes, for the provisioner `kijabi/local-path`.
+//! This node's volumes of the provisioner `kijabi/local-path`: disk images, or plain directories.
 //!
-//! Owns: making them, and taking them away when their volume is deleted. Must not know: claims. The
+//! Owns: creating them, and removing them when their volume is deleted. Must not know: claims. The
 //! volume's finalizer goes last, so that a volume is only gone when its data is; while the agent is
 //! down, both stay.
 
@@ -18,27 +18,28 @@ use kube::runtime::watcher;
 use serde_json::json;
 
 use super::blocking;
+use super::disk_image::{self, DiskImage};
+use crate::quantity::units;
 
 const PROVISIONER: &str = "kijabi/local-path";
 const FINALIZER: &str = "kijabi/local-path";
 const ROOT_NOTE: &str = "kijabi/local-path";
 const NODE_LABEL: &str = "kijabi/node";
 
-/// The folders of one node.
+/// The volumes of one node.
 #[derive(Clone)]
-pub(crate) struct Folders {
+pub(crate) struct LocalPath {
     root: PathBuf,
     node: Arc<str>,
 }
 
-// Differs from Kubernetes: a volume of this kind may take all the room there is; its size is not
-// enforced.
-impl Folders {
+// Differs from Kubernetes: the path of a `local` volume of this provisioner may be an image file.
+impl LocalPath {
     pub(crate) fn new(root: PathBuf, node: &str) -> Self {
         Self { root, node: node.into() }
     }
 
-    /// The folder of a volume that was made for this node; none if it is another kind of volume.
+    /// The path of a volume that was made for this node; none if it is another kind of volume.
     fn own(&self, volume: &PersistentVolume) -> Option<PathBuf> {
         let of = |name| volume.metadata.labels.as_ref()?.get(name).map(String::as_str);
         let is_own = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
@@ -50,13 +51,18 @@ impl Folders {
         (is_own && is_below).then_some(path)
     }
 
-    /// The same, and the folder is there. Everybody in a pod may write to it.
-    pub(super) fn make_own(&self, volume: &PersistentVolume) -> Result<Option<PathBuf>, String> {
+    /// Creates the volume if it is this node's and does not exist yet, and returns its path.
+    pub(super) async fn make_own(
+        &self,
+        volume: &PersistentVolume,
+    ) -> Result<Option<PathBuf>, String> {
         let Some(path) = self.own(volume) else { return Ok(None) };
-        if !path.exists() {
-            make(&self.root, &path).map_err(|error| format!("{}: {error}", path.display()))?;
-        }
-        Ok(Some(path))
+        let (root, bytes) = (self.root.clone(), enforced_bytes(volume));
+        blocking(move || match make(&root, &path, bytes) {
+            Ok(()) => Ok(Some(path)),
+            Err(error) => Err(format!("{}: {error}", path.display())),
+        })
+        .await
     }
 
     /// Says where the folders are, and takes those away whose volumes are deleted, until `shutdown`.
@@ -117,14 +123,14 @@ impl Folders {
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         if let Some(path) = self.own(volume).filter(|_| policy == Some("Delete")) {
             let shown = path.display().to_string();
-            blocking(move || match std::fs::remove_dir_all(&path) {
+            blocking(move || match remove(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     Err(format!("{}: {error}", path.display()))
                 }
                 _ => Ok(()),
             })
             .await?;
-            tracing::info!(folder = shown, "removed the folder of a deleted volume");
+            tracing::info!(path = shown, "removed the data of a deleted volume");
         }
         let mut freed = volume.clone();
         freed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
@@ -137,8 +143,31 @@ impl Folders {
     }
 }
 
-/// Other users of the node do not get past the folder above.
-fn make(root: &Path, path: &Path) -> std::io::Result<()> {
+/// The size of a volume that is to have a file system of its own.
+pub(super) fn enforced_bytes(volume: &PersistentVolume) -> Option<u64> {
+    let spec = volume.spec.as_ref()?;
+    spec.local.as_ref()?.fs_type.as_ref()?;
+    let bytes = units(spec.capacity.as_ref()?.get("storage")?);
+    Some(bytes.map_or(u64::MAX, i64::unsigned_abs))
+}
+
+fn remove(path: &Path) -> std::io::Result<()> {
+    if path.is_file() { std::fs::remove_file(path) } else { std::fs::remove_dir_all(path) }
+}
+
+/// Everybody in a pod may write to the volume. Other users of the node do not get past `root`.
+fn make(root: &Path, path: &Path, bytes: Option<u64>) -> std::io::Result<()> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+    if let Some(bytes) = bytes {
+        match disk_image::check_support() {
+            Ok(()) => return DiskImage::lock(path)?.create(bytes),
+            Err(reason) => {
+                tracing::warn!(path = %path.display(), reason, "the volume's size is not enforced");
+            }
+        }
+    }
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     std::fs::create_dir(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
@@ -150,11 +179,11 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn only_folders_of_this_node_below_its_root_are_made_or_deleted() {
+    #[tokio::test]
+    async fn only_folders_of_this_node_below_its_root_are_made_or_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("volumes");
-        let folders = Folders::new(root.clone(), "a");
+        let folders = LocalPath::new(root.clone(), "a");
         let volume = |path: PathBuf, node: &str, by: &str| -> PersistentVolume {
             serde_json::from_value(json!({
                 "metadata": {"labels": {NODE_LABEL: node}, "annotations": {PROVISIONED_BY: by}},
@@ -174,9 +203,9 @@ mod tests {
             assert_eq!(found, is_own.then(|| path.clone()), "{path:?} {node} {by}");
         }
         let own = volume(root.join("pvc-1"), "a", PROVISIONER);
-        let made = folders.make_own(&own).unwrap().unwrap();
+        let made = folders.make_own(&own).await.unwrap().unwrap();
         std::fs::write(made.join("data"), "x").unwrap();
-        folders.make_own(&own).unwrap();
+        folders.make_own(&own).await.unwrap();
         assert!(made.join("data").exists(), "what is there stays");
         assert_eq!(std::fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o777);
     }
