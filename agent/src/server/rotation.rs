@@ -8,66 +8,92 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
+use k8s_openapi::api::core::v1::Pod;
+use kijabi_base::clock;
+use kijabi_base::tasks::{self, Shutdown};
+use kijabi_client::Key;
 
 use crate::limits::{LOG_BYTES_MAX, LOG_FILES_MAX};
 use crate::pod::Shared;
 use crate::runtime::RunState;
+use crate::volume::Volumes;
 
-/// How often sizes are looked at (the kubelet's `containerLogMonitorInterval`).
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// How often the logs of the containers in pods' statuses are measured. A container can write hundreds
+/// of megabytes in that time.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
-/// How often while a container writes so much that it could fill the disk in between.
-const FLOOD_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the runtime's list of containers is used in any case (`containerLogMonitorInterval`).
+const LIST_EVERY: Duration = Duration::from_secs(10);
 
 /// Rotates logs until `shutdown`.
 pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
-    let mut wait = LOOK_EVERY;
+    let Some(volumes) = &shared.volumes else { return };
+    let mut listed_at = clock::now();
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(wait) => {}
+            () = tokio::time::sleep(MEASURE_EVERY) => {}
         }
-        wait = LOOK_EVERY;
-        let (Some(volumes), Ok(pods)) = (&shared.volumes, shared.runtime.list().await) else {
+        let is_due = listed_at.elapsed() >= LIST_EVERY
+            || shared.known.pods().iter().any(|pod| has_full_log(volumes, pod));
+        if !is_due {
             continue;
-        };
-        for (uid, pod) in pods {
+        }
+        listed_at = clock::now();
+        for (uid, pod) in shared.runtime.list().await.unwrap_or_default() {
             let folder = volumes.log_folder(&pod.namespace, &pod.name, &uid);
             for it in pod.observed.containers.iter().filter(|it| it.state == RunState::Running) {
                 let path = folder.join(&it.name).join(format!("{}.log", it.attempt));
-                let size = std::fs::metadata(&path).map_or(0, |it| it.len());
-                if size < LOG_BYTES_MAX {
-                    continue;
-                }
-                if size > LOG_BYTES_MAX * LOG_FILES_MAX as u64 {
-                    wait = FLOOD_LOOK_EVERY;
-                }
-                let moved = move_aside(&path, kijabi_base::clock::wall_ms());
-                let reopened = shared.runtime.reopen_log(&it.id).await;
-                if let (Err(error), _) = (moved, &reopened) {
+                if let Err(error) = rotate(&shared, &it.id, &path).await {
                     tracing::warn!(path = %path.display(), %error, "a log was not rotated");
-                }
-                match reopened {
-                    Ok(()) => drop_excess(&path),
-                    Err(error) => {
-                        tracing::warn!(path = %path.display(), %error, "a log was not reopened");
-                    }
                 }
             }
         }
     }
 }
 
-/// Moves a log aside and forgets the oldest ones.
-fn move_aside(path: &Path, now_ms: u64) -> std::io::Result<()> {
-    let name = path.display().to_string();
-    std::fs::rename(path, format!("{name}.{now_ms}"))?;
+fn has_full_log(volumes: &Volumes, pod: &Pod) -> bool {
+    let (Some(status), Some(uid)) = (&pod.status, &pod.metadata.uid) else { return false };
+    let Key { namespace, name } = Key::of(pod);
+    let folder = volumes.log_folder(&namespace, &name, uid);
+    let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    all.filter(|it| it.state.as_ref().is_some_and(|state| state.running.is_some()))
+        .any(|it| is_full(&folder.join(&it.name).join(format!("{}.log", it.restart_count))))
+}
+
+fn is_full(log: &Path) -> bool {
+    log.metadata().is_ok_and(|it| it.len() >= LOG_BYTES_MAX)
+}
+
+/// A missing log is reopened, too: after an interrupted rotation the runtime writes to the moved file.
+async fn rotate(shared: &Shared, container_id: &str, log: &Path) -> Result<(), String> {
+    let moved = if is_full(log) {
+        Some(move_aside(log, clock::wall_ms()).map_err(|error| error.to_string())?)
+    } else if log.exists() {
+        return Ok(());
+    } else {
+        None
+    };
+    if let Err(error) = shared.runtime.reopen_log(container_id).await {
+        // The container may just have ended, and its last output must stay readable.
+        if let Some(moved) = moved.filter(|_| !log.exists()) {
+            let _ = std::fs::rename(moved, log);
+        }
+        return Err(error.to_string());
+    }
+    let log = log.to_owned();
+    tasks::blocking(move || drop_excess(&log)).await.map_err(|error| error.to_string())
+}
+
+/// Moves a log aside, deletes the oldest ones and returns its new path.
+fn move_aside(path: &Path, now_ms: u64) -> std::io::Result<PathBuf> {
+    let moved = PathBuf::from(format!("{}.{now_ms}", path.display()));
+    std::fs::rename(path, &moved)?;
     let mut old = rotated(path);
     while old.len() > LOG_FILES_MAX - 1 {
         std::fs::remove_file(old.remove(0))?;
     }
-    Ok(())
+    Ok(moved)
 }
 
 /// The files moved aside, the oldest first.

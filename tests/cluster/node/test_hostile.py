@@ -1,5 +1,6 @@
 """Pods that abuse their node. Each abuse is bounded, and a neighbour must not notice it."""
 
+import os
 import socket
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from harness import condition, container, eventually, lab, pod
 from harness.pods import container_status
 from harness.private_node import NAME
+from harness.storage import mounting
 
 SETTINGS = {"podPidsLimit": 100}
 
@@ -43,16 +45,25 @@ def test_memory_hog_is_killed(solo):
     solo.pods.wait("p", lambda p: container_status(p)["state"]["terminated"]["reason"] == "OOMKilled")
 
 
-def test_log_flood_is_rotated_away(node, solo):
-    solo.start(
-        pod(
-            "p",
-            container("dd if=/dev/zero bs=1M count=200; touch /tmp/done; while sleep 1; do echo alive; done"),
-        )
-    )
-    eventually(lambda: solo.exec("p", "ls /tmp/done"))
+def test_log_flood_is_rotated_away(node, solo, tmp_path):
+    """KIJABI_LOG_FLOOD_MIB sets the size; `-rP` shows the peak."""
+
+    def measure():
+        sizes.append(sum(file.stat().st_size for file in logs.iterdir()) >> 20)
+        return sizes[-1]
+
+    def is_written():
+        measure()
+        return (tmp_path / "done").exists()
+
+    total, sizes = int(os.environ.get("KIJABI_LOG_FLOOD_MIB", 200)), []
+    script = f"dd if=/dev/zero bs=1M count={total}; touch /node/done; while sleep 1; do echo alive; done"
+    solo.start(mounting("p", {"node": {"hostPath": {"path": str(tmp_path)}}}, script))
     [logs] = node.agent.glob(f"log/pods/{solo.namespace}_*/main")
-    eventually(lambda: sum(file.stat().st_size for file in logs.iterdir()) <= 60 << 20)
+    eventually(is_written, timeout=300)
+    eventually(lambda: measure() <= 60)
+    print(f"{total} MiB of logs took at most {max(sizes)} MiB of disk")
+    assert max(sizes) < 3000
     eventually(lambda: solo.logs("p", tailLines=1) == "alive\n")
 
 
