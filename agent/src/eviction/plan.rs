@@ -75,7 +75,9 @@ pub(crate) fn may_go(pod: &Pod) -> bool {
 pub(crate) fn first_to_go(candidates: Vec<Candidate>, starved: Starved) -> Option<Candidate> {
     let mut candidates: Vec<_> = candidates.into_iter().filter(|it| may_go(&it.pod)).collect();
     candidates.sort_by_key(|it| {
-        let asked: i64 = containers(&it.pod).map(|one| request(one, starved.name())).sum();
+        let asked = containers(&it.pod)
+            .map(|one| request(one, starved.name()))
+            .fold(0, i64::saturating_add);
         let asked = if starved == Starved::Processes { 0 } else { asked };
         let priority = it.pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
         let exceeds = it.total > asked && starved != Starved::Processes;
@@ -136,7 +138,8 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
     let sidecars = inits().filter(|it| it.restart_policy.as_deref() == Some("Always"));
     let limit = |it: &Container| amount(it, true, STORAGE).and_then(units);
     let limits: Vec<i64> = own().chain(sidecars).filter_map(limit).collect();
-    let sum = limits.iter().sum::<i64>().max(inits().filter_map(limit).max().unwrap_or(0));
+    let sum = limits.iter().copied().fold(0, i64::saturating_add);
+    let sum = sum.max(inits().filter_map(limit).max().unwrap_or(0));
     // Kubernetes adds up what there is: a container without a limit has none to add.
     if !limits.is_empty() && disk.total().bytes > sum as u64 {
         let sum = binary(sum);
@@ -177,6 +180,14 @@ mod tests {
         let greedier = candidate("greedier", 10, "0", 60 << 20);
         assert_eq!(first(vec![greedy(), greedier]).unwrap(), "greedier");
         assert_eq!(first(vec![candidate("critical", CRITICAL, "0", 1 << 40)]), None);
+    }
+
+    #[test]
+    fn absurd_limits_do_not_overflow() {
+        let greedy = json!({"name": "c", "resources": {"limits": {STORAGE: "7Ei"}}});
+        let pod =
+            serde_json::from_value(json!({"spec": {"containers": [greedy, greedy]}})).unwrap();
+        assert_eq!(over_limit(&pod, &PodDisk::default()), None);
     }
 
     #[test]
