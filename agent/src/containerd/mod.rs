@@ -48,7 +48,7 @@ pub struct Paths {
     pub certs: PathBuf,
     /// Volumes, hosts files and termination messages, by pod uid.
     pub pods: PathBuf,
-    /// Folders that are persistent volumes.
+    /// The `local-path` volumes.
     pub volumes: PathBuf,
     /// Logs, `<namespace>_<name>_<uid>/<container>/<attempt>.log`.
     pub logs: PathBuf,
@@ -60,7 +60,13 @@ impl Paths {
     /// The layout below `data`, which need not exist yet.
     pub fn new(data: &Path) -> Self {
         let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        let data = data.canonicalize().unwrap_or(data);
+        // The mount table has resolved paths, and the id must not change once the folder exists.
+        let resolve = |known: &Path| {
+            let mut resolved = known.canonicalize().ok()?;
+            resolved.extend(data.strip_prefix(known).ok()?);
+            Some(resolved)
+        };
+        let data = data.ancestors().find_map(resolve).unwrap_or_else(|| data.clone());
         let containerd = data.join("containerd");
         let id = hex_sha256(data.as_os_str().as_encoded_bytes())[..8].to_owned();
         Self {
@@ -147,6 +153,8 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     for folder in [&paths.containerd, &paths.cni_conf, &paths.certs, &paths.pods, &paths.logs] {
         std::fs::create_dir_all(folder).map_err(Error::file(folder))?;
     }
+    // The snapshotter is chosen by the file systems that the kernel lists, and this is often a module.
+    let _ = crate::command::command("modprobe").args(["--quiet", "overlay"]).status().await;
     place_state(paths).await?;
     let wanted = config::containerd_toml(paths)?;
     let file = paths.config_file();
@@ -279,4 +287,20 @@ fn is_dead(process: &OwnedFd) -> bool {
 
     let mut fds = [PollFd::new(process, PollFlags::IN)];
     matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(1..))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_above_a_folder_that_does_not_exist_yet_is_resolved() {
+        let root = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(root.path(), root.path().join("link")).unwrap();
+        let data = root.path().join("link/agent");
+        let first = Paths::new(&data);
+        std::fs::create_dir(&data).unwrap();
+        assert_eq!(first.data, data.canonicalize().unwrap());
+        assert_eq!(first.id, Paths::new(&data).id);
+    }
 }
