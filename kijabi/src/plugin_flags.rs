@@ -13,7 +13,7 @@ pub(crate) struct PluginFlags {
     /// Directory of that plugin's programs.
     #[arg(long = "cni-bin-dir", value_name = "DIR", value_parser = absolute, default_value = "/opt/cni/bin", requires = "cni_conf")]
     cni_bin: PathBuf,
-    /// Directory where CSI drivers register and mount volumes; /var/lib/kubelet if not given.
+    /// Directory for CSI drivers, device plugins and seccomp profiles; /var/lib/kubelet if not given.
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub(crate) root_dir: Option<PathBuf>,
 }

@@ -273,13 +273,28 @@ pub(super) async fn start_and_wait(
     .await?;
     say(format_args!("[init] the API server is ready"));
     let nodes: Api<Node> = Api::all(client.clone());
-    until("the node", data, async || ready(&nodes.get(&settings.node_name).await?)).await?;
-    say(format_args!("[init] node {} is ready", settings.node_name));
+    let state = wait_for_node(&nodes, data, settings).await?;
+    say(format_args!("[init] node {} is {state}", settings.node_name));
     Ok(client)
 }
 
+/// Waits until this machine's node is ready, and returns its state in words. With a third-party CNI
+/// plugin it only has to exist, because the plugin is installed through the cluster afterwards.
+pub(super) async fn wait_for_node(
+    nodes: &Api<Node>,
+    data: &Path,
+    settings: &Settings,
+) -> anyhow::Result<&'static str> {
+    until("the node", data, async || match ready(&nodes.get(&settings.node_name).await?) {
+        Ok(()) => Ok("ready"),
+        Err(_) if settings.cni.is_some() => Ok("registered, and waits for its CNI plugin"),
+        Err(error) => Err(error),
+    })
+    .await
+}
+
 /// An error if the Node is not ready.
-pub(super) fn ready(node: &Node) -> anyhow::Result<()> {
+fn ready(node: &Node) -> anyhow::Result<()> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
     let ready = ready.context("the Node says nothing of its state yet")?;

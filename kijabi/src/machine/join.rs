@@ -20,7 +20,7 @@ use super::bootstrap_token;
 use super::csr::{self, Purpose};
 use super::discovery::{self, Trust};
 use super::identity::NodeIdentity;
-use super::init::{self, start_and_wait, until};
+use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
 use super::servers::Servers;
 use super::settings::Settings;
@@ -63,8 +63,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
         }
         let server = resolve(&args.server).await?;
         let nodes: Api<Node> = Api::all(NodeIdentity::new(&data).client(server)?);
-        until("the node", &data, async || init::ready(&nodes.get(&settings.node_name).await?))
-            .await?;
+        init::wait_for_node(&nodes, &data, &settings).await?;
     }
     say(format_args!("[join] {} is part of the cluster", settings.node_name));
     Ok(())

@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import tarfile
+import tempfile
 from pathlib import Path
 
 import requests
@@ -90,6 +91,22 @@ def push(name, files=None, **config):
     }
     _call("PUT", f"{base}/manifests/{tag}", json=manifest, headers={"Content-Type": manifest["mediaType"]})
     return name
+
+
+def load(agent, name, files=None):
+    """Imports busybox plus `files` into the containerd of the agent with this directory."""
+    content = layer(_busybox() | (files or {}))
+    config = {
+        "architecture": lab.run("dpkg", "--print-architecture").strip(),
+        "os": "linux",
+        "config": {"Labels": {"name": name}},
+        "rootfs": {"type": "layers", "diff_ids": [_digest(content)]},
+    }
+    manifest = [{"Config": "config", "RepoTags": [name], "Layers": ["layer"]}]
+    parts = {"manifest.json": json.dumps(manifest).encode(), "config": json.dumps(config).encode()}
+    with tempfile.NamedTemporaryFile() as archive:
+        Path(archive.name).write_bytes(layer(parts | {"layer": content}))
+        lab.run("ctr", "-a", agent / "containerd/c.sock", "-n", "k8s.io", "images", "import", archive.name)
 
 
 def _prepare():

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from . import images, lab
+from . import images
 from .api import Api
 from .pods import IMAGE
 from .wait import eventually
@@ -43,18 +43,7 @@ class PrivateNode:
         self.api.nodes.wait_condition(NAME, "Ready")
 
     def import_image(self, name=IMAGE):
-        layer = images.layer(images._busybox())
-        config = {
-            "architecture": lab.run("dpkg", "--print-architecture").strip(),
-            "os": "linux",
-            "config": {"Labels": {"name": name}},
-            "rootfs": {"type": "layers", "diff_ids": [images._digest(layer)]},
-        }
-        manifest = [{"Config": "config", "RepoTags": [name], "Layers": ["layer"]}]
-        files = {"manifest.json": json.dumps(manifest).encode(), "config": json.dumps(config).encode()}
-        archive = self.directory / "image.tar"
-        archive.write_bytes(images.layer(files | {"layer": layer}))
-        lab.run("ctr", "-a", self.agent / "containerd/c.sock", "-n", "k8s.io", "images", "import", archive)
+        images.load(self.agent, name)
 
 
 def _enter(namespace):
@@ -62,8 +51,8 @@ def _enter(namespace):
 
 
 @contextlib.contextmanager
-def private_node(**settings):
-    """Runs the node in new network and mount namespaces. The calling thread joins that network."""
+def empty_machine():
+    """A node that is not started, in new network and mount namespaces. The calling thread joins that network."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kj-")))
         script = 'mkdir -p "$0" "$1" && mount --bind "$0" "$1" && ip link set lo up && echo && exec cat'
@@ -75,6 +64,13 @@ def private_node(**settings):
         _enter(stack.enter_context(open(f"/proc/{holder.pid}/ns/net")))
         node = PrivateNode(directory, f"/proc/{holder.pid}/ns")
         stack.callback(lambda: node.spawn("down", f"--data-dir={node.agent.parent}").wait())
+        yield node
+
+
+@contextlib.contextmanager
+def private_node(**settings):
+    """Such a node, running with these settings."""
+    with empty_machine() as node:
         node.restart(**settings)
         node.import_image()
         yield node
