@@ -48,6 +48,22 @@ impl Cgroups {
         Self(["cpu", "memory", "pids", "hugetlb"].into_iter().filter_map(locate).collect())
     }
 
+    /// What each container gets on cgroup v2 besides its limits: no swap, and an OOM kill that takes all
+    /// of its processes. The node's `group` shows which of these files the kernel has.
+    pub(crate) fn container_files(
+        &self,
+        group: &str,
+        single_process_oom_kill: bool,
+    ) -> Vec<(String, String)> {
+        let Some(memory) = self.0.get("memory") else { return Vec::new() };
+        let directory = memory.root.join(group.trim_start_matches('/'));
+        [("memory.swap.max", 0), ("memory.oom.group", u8::from(!single_process_oom_kill))]
+            .into_iter()
+            .filter(|(file, _)| directory.join(file).exists())
+            .map(|(file, value)| (file.to_owned(), value.to_string()))
+            .collect()
+    }
+
     /// Creates `group` if needed and sets its limits. The error names the file that failed.
     pub(crate) fn apply(&self, group: &str, limits: &Limits) -> Result<(), String> {
         for (controller, hierarchy) in &self.0 {

@@ -37,6 +37,9 @@ pub struct Settings {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
+    /// Whether an OOM kill on cgroup v2 takes one process instead of the whole container.
+    #[serde(rename = "singleProcessOOMKill")]
+    pub single_process_oom_kill: bool,
     /// Resources withheld from pods for the operating system.
     pub system_reserved: BTreeMap<String, Quantity>,
     /// Resources withheld from pods for Kijabi and the container runtime.

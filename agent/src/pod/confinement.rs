@@ -68,6 +68,9 @@ impl Worker {
     ) -> Result<(), String> {
         let host = &self.shared.host;
         spec.sharing.user_namespace = self.user_namespace(pod).await?;
+        spec.cgroup_files = host
+            .cgroups
+            .container_files(&self.shared.node.cgroup, host.settings.single_process_oom_kill);
         let of_pod = pod.spec.as_ref().and_then(|it| it.security_context.as_ref());
         let has_seccomp = of_pod.is_some_and(|it| it.seccomp_profile.is_some())
             || wanted.security_context.as_ref().is_some_and(|it| it.seccomp_profile.is_some());

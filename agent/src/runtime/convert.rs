@@ -247,6 +247,7 @@ pub(super) fn container_config(spec: &ContainerSpec) -> v1::ContainerConfig {
         linux: Some(v1::LinuxContainerConfig {
             resources: Some(v1::LinuxContainerResources {
                 hugepage_limits: huge_pages.collect(),
+                unified: spec.cgroup_files.iter().cloned().collect(),
                 ..resources(&spec.resources)
             }),
             security_context: Some(security_of(spec)),

@@ -210,6 +210,8 @@ pub struct ContainerSpec {
     pub devices: Vec<Device>,
     /// Fully qualified names of CDI devices.
     pub cdi_devices: Vec<String>,
+    /// Further cgroup v2 files and their values.
+    pub cgroup_files: Vec<(String, String)>,
     /// Limits in bytes by huge page size (`2MB`).
     pub huge_pages: BTreeMap<String, i64>,
     /// Labels.
