@@ -63,6 +63,7 @@ case ${1:-} in
     down) down ;;
     exec) on_master "${@:2}" ;;
     tool) PATH="$(dirname "$KIJABI_BINARY"):$PATH" python3 -m "tools.$2" "${@:3}" ;;
+    python) echo "PYTHONPATH=${packages@Q} PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 $(python3 -c 'import sys; print(sys.executable)')" ;;
     format) "$packages/bin/ruff" format -q --exclude '*.md' && "$packages/bin/ruff" check -q --fix ;;
     lint) "$packages/bin/ruff" format -q --exclude '*.md' --check && "$packages/bin/ruff" check -q ;;
     *)
