@@ -46,7 +46,7 @@ use self::endpoints::Place;
 use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
-use self::table::{Change, Leftovers, Table};
+use self::table::{Leftovers, Table, TableDiff};
 use crate::Error;
 use crate::command::command;
 use crate::containerd::Paths;
@@ -114,7 +114,7 @@ impl Proxy {
         let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
         let mut next_look = clock::now() + LOOK_EVERY;
         loop {
-            let (began, mut change) = (clock::now(), Change::default());
+            let (began, mut change) = (clock::now(), TableDiff::default());
             let (zone, is_draining) = zone_and_draining(nodes.all().first().map(AsRef::as_ref));
             if zone != state.around.place.zone {
                 state.around.place.zone = zone;
@@ -220,7 +220,7 @@ fn zone_and_draining(node: Option<&Node>) -> (Option<String>, bool) {
 // === impl State ===
 
 impl State {
-    async fn write(&mut self, change: Change) -> Result<(), Error> {
+    async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
         let mut flows = if self.is_unknown {
             nft(&self.table.whole(&self.frame)).await?;
             self.leftovers = Leftovers::default();

@@ -29,7 +29,7 @@ pub(super) struct Table {
 
 /// What is different now.
 #[derive(Debug, Default)]
-pub(super) struct Change {
+pub(super) struct TableDiff {
     chains: BTreeMap<String, Option<Vec<String>>>,
     new_chains: BTreeSet<String>,
     new_clients: BTreeMap<String, u32>,
@@ -51,7 +51,7 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     /// Adds what a change has emptied, without what it uses again.
-    pub(super) fn follow(&mut self, change: &Change) {
+    pub(super) fn follow(&mut self, change: &TableDiff) {
         self.chains.retain(|name| !change.new_chains.contains(name));
         self.clients.retain(|name| !change.new_clients.contains_key(name));
         let gone = change.chains.iter().filter(|(_, chain)| chain.is_none());
@@ -71,7 +71,7 @@ impl Leftovers {
 
 impl Table {
     /// Takes the rules of a service; none: it is gone.
-    pub(super) fn set(&mut self, key: &Key, rules: Option<Rules>, change: &mut Change) {
+    pub(super) fn set(&mut self, key: &Key, rules: Option<Rules>, change: &mut TableDiff) {
         let old = self.services.remove(key).unwrap_or_default();
         let new = rules.unwrap_or_default();
         if old == new {
@@ -132,7 +132,13 @@ impl Table {
         owners.is_some_and(|owners| !owners.contains_key(key))
     }
 
-    fn claim(&mut self, element: &Element, key: &Key, entry: Option<Entry>, change: &mut Change) {
+    fn claim(
+        &mut self,
+        element: &Element,
+        key: &Key,
+        entry: Option<Entry>,
+        change: &mut TableDiff,
+    ) {
         let claims = self.claims.entry(element.clone()).or_default();
         let before = claims.values().next().cloned();
         change.elements.entry(element.clone()).or_insert(before);
@@ -159,7 +165,7 @@ impl Table {
     }
 
     /// The transaction that carries out a change, but for what it leaves over.
-    pub(super) fn commands(&self, frame: &Frame, change: &Change) -> String {
+    pub(super) fn commands(&self, frame: &Frame, change: &TableDiff) -> String {
         let table = &frame.table;
         let mut first = String::new();
         for (name, seconds) in &change.new_clients {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::endpoints::Place;
 use super::frame::Frame;
 use super::plan::{Around, Rules, rules};
-use super::table::{Change, Leftovers, Table};
+use super::table::{Leftovers, Table, TableDiff};
 use crate::nft::ruleset_after;
 
 fn service(name: &str, address: &str, more: Value) -> Service {
@@ -183,8 +183,8 @@ fn named(name: &str, address: &str, endpoints: &[(u8, &str)]) -> (Key, Option<Ru
     (Key::new("a", name), Some(rules(&service, [&slice(endpoints)], &around())))
 }
 
-fn change(table: &mut Table, services: Vec<(Key, Option<Rules>)>) -> Change {
-    let mut change = Change::default();
+fn change(table: &mut Table, services: Vec<(Key, Option<Rules>)>) -> TableDiff {
+    let mut change = TableDiff::default();
     for (key, rules) in services {
         table.set(&key, rules, &mut change);
     }
@@ -274,13 +274,13 @@ fn an_address_that_two_claim_passes_to_the_second() {
     };
     let mut table = Table::default();
     let (one, two) = (Key::new("a", "one"), Key::new("a", "two"));
-    let mut change = Change::default();
+    let mut change = TableDiff::default();
     table.set(&two, Some(with("two", "10.96.0.2", &[(3, "there"), (4, "there")])), &mut change);
     table.set(&one, Some(with("one", "10.96.0.1", &[(2, "there")])), &mut change);
     let whole = table.whole(&frame());
     assert!(whole.contains("192.0.2.9 . tcp . 80 : 172.16.0.2 . 8080"), "{whole}");
     assert_eq!(whole.matches("192.0.2.9").count(), 1, "the endpoints of both are mixed");
-    let mut change = Change::default();
+    let mut change = TableDiff::default();
     table.set(&one, None, &mut change);
     let commands = table.commands(&frame(), &change);
     assert!(
