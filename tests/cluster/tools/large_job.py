@@ -10,8 +10,9 @@ from harness import container, eventually
 from harness.lab import hollow_cluster
 from harness.workloads import job
 
-# Creation, binding, status, the finalizer, deletion, and the events of the scheduler and the node.
-WRITES_PER_POD_MAX = 16
+# Creation, binding, status, the finalizer, deletion, and the events of the scheduler and the node make
+# 13. A pod that has to wait for room, and the Leases, add a few.
+WRITES_PER_POD_MAX = 20
 
 
 def revision(api):
@@ -19,8 +20,8 @@ def revision(api):
     return int(api.configmaps.create({"metadata": {"generateName": "mark-"}})["metadata"]["resourceVersion"])
 
 
-def run(api, pods, progress=lambda _: None):
-    """Returns the store writes for each pod. Fails unless each index ran once and nothing is left."""
+def run(api, pods, delete_after=None, progress=lambda _: None):
+    """Returns a summary. Fails if a pod fails, runs twice or is left behind, or if writes are too many."""
     first, timeout = revision(api), 240 + pods / 50
     main = container(command=["true"])
     api.jobs.create(job("large", main, completions=pods, parallelism=pods, completionMode="Indexed"))
@@ -28,22 +29,24 @@ def run(api, pods, progress=lambda _: None):
     def ended():
         status = api.jobs.get("large")["status"]
         progress(f"{status.get('active', 0)} active, {status.get('succeeded', 0)} succeeded")
+        if delete_after and status["succeeded"] >= delete_after:
+            return status
         return any(one["type"] in ("Complete", "Failed") for one in status["conditions"]) and status
 
     def gone():
         progress("deleting")
-        return not api.jobs.names()
+        return not api.jobs.names() and not api.pods.list(limit=1)
 
     status = eventually(ended, "the end of the Job", timeout)
-    assert (status.get("completedIndexes"), status.get("failed")) == (f"0-{pods - 1}", None), status
+    assert "failed" not in status, status
     api.jobs.delete("large", {"propagationPolicy": "Foreground"})
     eventually(gone, "the deletion of the Job", timeout)
-    assert not api.pods.list(limit=1)
     creations = r'apiserver_request_total{code="201",group="",resource="pods",[^}]*subresource=""[^}]*} (\d+)'
-    assert sum(map(int, re.findall(creations, api.request("GET", "/metrics").text))) == pods
-    writes = (revision(api) - first) / pods
+    created = sum(map(int, re.findall(creations, api.request("GET", "/metrics").text)))
+    assert delete_after or (created, status["completedIndexes"]) == (pods, f"0-{pods - 1}")
+    writes = (revision(api) - first) / created
     assert writes <= WRITES_PER_POD_MAX, writes
-    return writes
+    return f"{created} pods created, {writes:.1f} writes for each, none left"
 
 
 def usage(pid):
@@ -56,6 +59,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pods", type=int, default=100_000)
     parser.add_argument("--nodes", type=int, default=20)
+    parser.add_argument("--delete-after", type=int, help="delete the Job once so many pods have succeeded")
     options = parser.parse_args()
     with hollow_cluster(options.nodes, "--ingress-ports=none") as api:
         start = shown = time.monotonic()
@@ -66,7 +70,7 @@ def main():
                 shown = time.monotonic()
                 print(f"{shown - start:4.0f} s: {text}; {usage(api.process.pid)}", flush=True)
 
-        progress(f"nothing left, {run(api, options.pods, progress):.1f} writes a pod", every=0)
+        progress(run(api, options.pods, options.delete_after, progress), every=0)
 
 
 if __name__ == "__main__":

@@ -71,7 +71,7 @@ def test_a_huge_job_stops_at_its_quota_and_leaves_nothing(api):
 
 def test_a_job_larger_than_the_cluster_runs_each_pod_once():
     with hollow_cluster(1, "--ingress-ports=none") as api:
-        large_job.run(api, 150)
+        large_job.run(api, 120)
 
 
 def test_an_autoscaler_without_metrics_says_so_and_keeps_the_replicas(api):

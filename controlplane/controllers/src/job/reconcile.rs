@@ -75,8 +75,17 @@ impl Jobs {
         let outcome = match action {
             Action::Nothing => Ok(()),
             Action::Create(places) => {
-                let pod = |number: usize| new_pod(job, places[number]);
-                self.control.create(job, places.len(), pod).await
+                let is_wanted = |latest: &Arc<Job>| {
+                    latest.metadata.uid == job.metadata.uid
+                        && latest.metadata.deletion_timestamp.is_none()
+                };
+                let pod = |number: usize| {
+                    self.cache
+                        .get(&Key::of(job))
+                        .filter(is_wanted)
+                        .map(|_| new_pod(job, places[number]))
+                };
+                self.control.create_while(job, places.len(), pod).await
             }
             Action::Remove(pods) => {
                 release(&self.control.client, &pods, false).await?;
