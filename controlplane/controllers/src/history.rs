@@ -287,7 +287,7 @@ mod tests {
                 let (step, old) = plan(all.clone(), &data_of(&template(image)));
                 match step {
                     RevisionStep::Create(number) | RevisionStep::Renumber(_, number) => {
-                        all = [old, vec![revision(image, number)]].concat()
+                        all = [old, vec![revision(image, number)]].concat();
                     }
                     RevisionStep::Keep(_) => {
                         let doomed = surplus(&old, Some(1), |_| false);

@@ -117,7 +117,7 @@ impl Namespaces {
         for deletion in &deletions {
             match deletion {
                 Deletion::Collection => {
-                    ignore_not_found(api.delete_collection(&params, &all).await)?
+                    ignore_not_found(api.delete_collection(&params, &all).await)?;
                 }
                 Deletion::Object(name) => ignore_not_found(api.delete(name, &params).await)?,
             }

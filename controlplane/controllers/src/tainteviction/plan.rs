@@ -169,7 +169,7 @@ mod tests {
             }
             match eviction(&pod, "Reason", "Manager", now).remove(0) {
                 EvictionStep::Mark(mark) => {
-                    pod.status.get_or_insert_default().conditions = Some(vec![*mark])
+                    pod.status.get_or_insert_default().conditions = Some(vec![*mark]);
                 }
                 EvictionStep::Delete => pod.metadata.deletion_timestamp = Some(whole_seconds(now)),
             }
