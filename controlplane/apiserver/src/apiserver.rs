@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kijabi_base::tasks::{self, Shutdown};
 
-use crate::admission::{Allocator, Chain, Objects};
+use crate::admission::{Allocator, Chain};
 use crate::aggregation::{self, Aggregation, Remotes};
 use crate::allocate::{Ranges, Repair, Services};
 use crate::audit::Audit;
@@ -37,6 +37,7 @@ use crate::logs::Logs;
 use crate::loopback::Loopback;
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
+use crate::objects::Objects;
 use crate::openapi::OpenApi;
 use crate::pki::{Pki, PkiError, PkiOptions};
 use crate::registry::Registry;

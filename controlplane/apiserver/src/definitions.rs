@@ -17,7 +17,7 @@ use kijabi_meta::kinds::customresourcedefinition::status;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::cache::{Selection, Start, Step, WatchCache};
+use crate::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::loopback::Loopback;
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -86,9 +86,9 @@ impl Definitions {
             let is_settled = self.settle(&cache, shutdown).await?;
             tokio::select! {
                 step = watcher.next() => match step {
-                    Step::Events(_) | Step::InitialEnd => {}
-                    Step::Failed(error) => return Err(error),
-                    Step::Ended => return Ok(()),
+                    WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                    WatchItem::Failed(error) => return Err(error),
+                    WatchItem::Ended => return Ok(()),
                 },
                 () = tokio::time::sleep(RETRY), if !is_settled => {}
             }

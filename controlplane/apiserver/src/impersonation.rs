@@ -148,7 +148,7 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     async fn act(groups: &[&str], wanted: &[(&str, &str)]) -> Result<User, ApiError> {
         let mut headers = HeaderMap::new();

@@ -37,6 +37,7 @@ pub mod loopback;
 pub mod metrics;
 pub mod negotiate;
 pub mod nodes;
+pub mod objects;
 pub mod openapi;
 mod outbound;
 pub mod pki;

@@ -20,8 +20,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::admission::{ObjectAt, Objects};
 use crate::body::{self, RequestBody};
+use crate::objects::{ObjectAt, Objects};
 use crate::pki::Pki;
 use crate::status::{ApiError, GroupResource};
 use crate::tls::{TlsError, client_config};

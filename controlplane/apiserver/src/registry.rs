@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kijabi_base::tasks::{self, Shutdown};
-use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::{self, KINDS, Kind, KindRef};
+use kijabi_meta::catalogue::{self, Catalogue, KINDS};
+use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::admission::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::cache::{Selection, View, WatchCache};
 use crate::convert::Conversions;
 use crate::limits::EVENT_TTL_SECONDS;
+use crate::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::status::ApiError;
 use crate::storage::{Cas, Client, Key, LeasePool, Revision, StoreError, encode};
 
@@ -187,7 +187,7 @@ impl Registry {
 
     /// The kind of one of the program's own resources.
     pub fn kind(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-        kind::lookup(group, version, plural)
+        catalogue::lookup(group, version, plural)
     }
 
     /// The cache of a kind; only stored kinds have one.

@@ -11,7 +11,7 @@ use kijabi_base::tasks::Shutdown;
 use kijabi_meta::policy::type_warnings;
 use serde_json::{Value, json};
 
-use crate::cache::{Selection, Start, Step, WatchCache};
+use crate::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::loopback::Loopback;
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -53,9 +53,9 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
         let is_settled = settle(&policies, &definitions, client, &mut refused).await?;
         tokio::select! {
             step = watcher.next() => match step {
-                Step::Events(_) | Step::InitialEnd => {}
-                Step::Failed(error) => return Err(error),
-                Step::Ended => return Ok(()),
+                WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                WatchItem::Failed(error) => return Err(error),
+                WatchItem::Ended => return Ok(()),
             },
             () = tokio::time::sleep(RETRY), if !is_settled => {}
         }

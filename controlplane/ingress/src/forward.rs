@@ -119,12 +119,16 @@ impl Forwarder {
         }
     }
 
-    fn returned(&self, mut response: Response<Incoming>, change: Option<Change>) -> Response<Body> {
+    fn returned(
+        &self,
+        mut response: Response<Incoming>,
+        change: Option<UpgradeRequest>,
+    ) -> Response<Body> {
         let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let protocol = response.headers().get(header::UPGRADE).cloned();
         strip(response.headers_mut());
         match change.filter(|_| is_changed) {
-            Some(Change { client, .. }) => {
+            Some(UpgradeRequest { client, .. }) => {
                 let server = hyper::upgrade::on(&mut response);
                 tasks::spawn_until("ingress-stream", self.shutdown.clone(), join(client, server));
                 upgrade(response.headers_mut(), protocol);
@@ -139,7 +143,7 @@ impl Forwarder {
 }
 
 /// A client that wants to speak another protocol.
-struct Change {
+struct UpgradeRequest {
     client: OnUpgrade,
     protocol: HeaderValue,
 }
@@ -194,11 +198,11 @@ fn forwarded(
     mut request: Request<Incoming>,
     host: &str,
     from: Origin,
-) -> (Request<Body>, Option<Change>) {
+) -> (Request<Body>, Option<UpgradeRequest>) {
     let protocol = request.headers().get(header::UPGRADE).cloned();
     let protocol = protocol.filter(|_| request.version() == Version::HTTP_11);
-    let change =
-        protocol.map(|protocol| Change { client: hyper::upgrade::on(&mut request), protocol });
+    let change = protocol
+        .map(|protocol| UpgradeRequest { client: hyper::upgrade::on(&mut request), protocol });
     let (mut parts, body) = request.into_parts();
     strip(&mut parts.headers);
     join_cookies(&mut parts.headers);

@@ -7,7 +7,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::kind::{KINDS, Kind, KindRef};
+use crate::kind::{Kind, KindRef};
+pub use crate::kinds::served::KINDS;
 
 /// The program's own kinds and the custom ones.
 #[derive(Debug)]
@@ -71,6 +72,32 @@ impl Catalogue {
     }
 }
 
+/// The built-in entry of a resource.
+pub fn lookup(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
+    KINDS.iter().find(|one| one.group == group && one.version == version && one.plural == plural)
+}
+
+/// The built-in entry of a kind.
+pub fn by_kind(group: &str, version: &str, kind: &str) -> Option<&'static Kind> {
+    KINDS.iter().find(|one| one.group == group && one.version == version && one.kind == kind)
+}
+
+impl Kind {
+    /// Whether objects are shown as they are stored. Custom ones never are: their schema may have
+    /// changed since.
+    pub fn is_storage_form(&self) -> bool {
+        self.custom.is_none() && std::ptr::eq(self.storage(), self)
+    }
+
+    /// The entry whose form is stored for the objects of this one.
+    pub fn storage(&self) -> &Kind {
+        let first = |one: &&Kind| {
+            !one.storage_prefix.is_empty() && one.storage_prefix == self.storage_prefix
+        };
+        KINDS.iter().find(first).unwrap_or(self)
+    }
+}
+
 /// The order of versions: `v2`, `v1`, `v1beta1`, `v1alpha1`, then all others by name.
 pub(crate) fn by_priority(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
@@ -99,6 +126,25 @@ fn rank(version: &str) -> Option<(u8, u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_have_a_cell_for_each_column() {
+        for kind in KINDS {
+            let mut object = serde_json::json!({"metadata": {"name": "x"}});
+            kind.strategy.default(&mut object);
+            let cells = kind.strategy.row(&object, jiff::Timestamp::UNIX_EPOCH).len();
+            assert_eq!(cells, kind.columns.len(), "{}", kind.plural);
+        }
+    }
+
+    #[test]
+    fn both_events_are_stored_as_the_core_one() {
+        let new = lookup("events.k8s.io", "v1", "events").unwrap();
+        assert_eq!(new.storage().group, "");
+        assert_eq!(lookup("", "v1", "pods").unwrap().storage().plural, "pods");
+        assert_eq!(lookup("", "v1", "bindings").unwrap().storage().plural, "bindings");
+        assert_eq!(lookup("apps", "v2", "deployments").map(|one| one.plural), None);
+    }
 
     #[test]
     fn groups_come_in_the_order_of_kubernetes() {

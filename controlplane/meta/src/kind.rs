@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::custom::Custom;
 use crate::field::FieldError;
-pub use crate::kinds::served::KINDS;
 use crate::schema::{self, Type};
 
 /// Everything the API server must know to serve one resource of one group and version.
@@ -55,7 +54,7 @@ pub struct Kind {
 /// A kind for as long as it is needed: custom ones come and go.
 #[derive(Clone, Debug)]
 pub enum KindRef {
-    /// One of [`KINDS`].
+    /// One of [`crate::catalogue::KINDS`].
     BuiltIn(&'static Kind),
     /// One that a CustomResourceDefinition makes.
     Custom(Arc<Kind>),
@@ -223,16 +222,6 @@ pub trait Strategy: Sync + std::fmt::Debug {
     }
 }
 
-/// The entry of a resource.
-pub fn lookup(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|one| one.group == group && one.version == version && one.plural == plural)
-}
-
-/// The entry of a kind.
-pub fn by_kind(group: &str, version: &str, kind: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|one| one.group == group && one.version == version && one.kind == kind)
-}
-
 impl Kind {
     /// `v1` or `group/version`, as `apiVersion` has it.
     pub fn api_version(&self) -> String {
@@ -264,20 +253,6 @@ impl Kind {
         }
     }
 
-    /// Whether objects are shown as they are stored. Custom ones never are: their schema may have
-    /// changed since.
-    pub fn is_storage_form(&self) -> bool {
-        self.custom.is_none() && std::ptr::eq(self.storage(), self)
-    }
-
-    /// The entry whose form is stored for the objects of this one.
-    pub fn storage(&self) -> &Kind {
-        let first = |one: &&Kind| {
-            !one.storage_prefix.is_empty() && one.storage_prefix == self.storage_prefix
-        };
-        KINDS.iter().find(first).unwrap_or(self)
-    }
-
     /// The subresource of that name.
     pub fn subresource(&self, name: &str) -> Option<&'static Subresource> {
         self.subresources.iter().find(|one| one.name == name)
@@ -300,29 +275,5 @@ impl Kind {
     /// Whether the resource takes a verb.
     pub fn takes(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rows_have_a_cell_for_each_column() {
-        for kind in KINDS {
-            let mut object = serde_json::json!({"metadata": {"name": "x"}});
-            kind.strategy.default(&mut object);
-            let cells = kind.strategy.row(&object, Timestamp::UNIX_EPOCH).len();
-            assert_eq!(cells, kind.columns.len(), "{}", kind.plural);
-        }
-    }
-
-    #[test]
-    fn both_events_are_stored_as_the_core_one() {
-        let new = lookup("events.k8s.io", "v1", "events").unwrap();
-        assert_eq!(new.storage().group, "");
-        assert_eq!(lookup("", "v1", "pods").unwrap().storage().plural, "pods");
-        assert_eq!(lookup("", "v1", "bindings").unwrap().storage().plural, "bindings");
-        assert_eq!(lookup("apps", "v2", "deployments").map(|one| one.plural), None);
     }
 }

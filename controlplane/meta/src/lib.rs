@@ -3,7 +3,7 @@
 //! Owns: the schema of every type, codecs (JSON, YAML, protobuf), patches, selectors, the table of
 //! kinds with their defaulting, validation and columns. Must not know: sockets, clocks, the store.
 //! A newcomer's trap: an object is a [`serde_json::Value`]; what makes it a Pod is the schema and
-//! the entry in [`kind::KINDS`], not a Rust type.
+//! the entry in [`catalogue::KINDS`], not a Rust type.
 
 pub mod catalogue;
 pub mod cel;

@@ -6,8 +6,9 @@
 #![allow(clippy::unwrap_used)]
 
 use jiff::Timestamp;
+use kijabi_meta::catalogue::KINDS;
 use kijabi_meta::codec::normalized;
-use kijabi_meta::kind::{KINDS, Kind};
+use kijabi_meta::kind::Kind;
 use kijabi_meta::schema;
 use serde_json::{Value, json};
 

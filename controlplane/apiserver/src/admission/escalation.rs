@@ -154,12 +154,12 @@ fn is_upkeep(old: &Value, new: &Value) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use kijabi_meta::kind;
+    use kijabi_meta::catalogue;
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
     use crate::authz::view::Policy;
+    use crate::objects::fixture::Fixture;
     use crate::user::User;
 
     /// Bob may write roles and bindings in `g` and read pods there.
@@ -183,7 +183,7 @@ mod tests {
         let user =
             User { name: "bob".into(), groups: vec!["a".into(), "b".into()], ..User::default() };
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
-        let kind = kind::lookup(GROUP, "v1", plural).unwrap();
+        let kind = catalogue::lookup(GROUP, "v1", plural).unwrap();
         let attributes =
             Attributes { namespace, name: "x", old, ..Attributes::new(&user, operation, kind) };
         escalation().admit(&attributes, &mut object).await.map_err(|error| error.to_string())

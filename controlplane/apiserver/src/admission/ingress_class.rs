@@ -91,7 +91,7 @@ impl Plugin for DefaultIngressClass {
 mod tests {
     use super::*;
     use crate::user::User;
-    use kijabi_meta::kind::KINDS;
+    use kijabi_meta::catalogue::KINDS;
     use serde_json::json;
 
     #[tokio::test]

@@ -245,11 +245,11 @@ impl Matching {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::kind;
+    use kijabi_meta::catalogue;
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
     use crate::user::User;
 
     #[test]
@@ -259,11 +259,11 @@ mod tests {
                 "resources": resources, "scope": scope}))
         };
         let takes = |rule: &Rule, plural: &str, sub: &str| {
-            rule.takes(Operation::Create, kind::lookup("", "v1", plural).unwrap(), sub)
+            rule.takes(Operation::Create, catalogue::lookup("", "v1", plural).unwrap(), sub)
         };
         let all = rule(json!(["*"]), "*");
         assert!(takes(&all, "pods", "") && !takes(&all, "pods", "eviction"));
-        assert!(!all.takes(Operation::Delete, kind::lookup("", "v1", "pods").unwrap(), ""));
+        assert!(!all.takes(Operation::Delete, catalogue::lookup("", "v1", "pods").unwrap(), ""));
         let eviction = rule(json!(["pods/eviction"]), "*");
         assert!(takes(&eviction, "pods", "eviction") && !takes(&eviction, "pods", ""));
         assert!(takes(&rule(json!(["*/*"]), "*"), "pods", "binding"));
@@ -277,7 +277,7 @@ mod tests {
         let objects = Fixture::new(vec![json!({"kind": "namespaces",
             "metadata": {"name": "g", "labels": {"team": "a"}}})]);
         let user = User::default();
-        let kind = kind::lookup("events.k8s.io", "v1", "events").unwrap();
+        let kind = catalogue::lookup("events.k8s.io", "v1", "events").unwrap();
         let create = Attributes::new(&user, Operation::Create, kind);
         let attributes = Attributes { namespace: "g", ..create };
         let question = Question::new(&attributes, &objects);

@@ -9,14 +9,11 @@ mod admin_access;
 mod certificates;
 mod escalation;
 mod expressions;
-#[cfg(test)]
-pub(crate) mod fixture;
 mod ingress_class;
 mod limit_ranger;
 pub mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
-mod objects;
 mod optional;
 mod passes;
 mod pod_security;
@@ -45,10 +42,10 @@ use serde_json::Value;
 use crate::authz::Authorizer;
 use crate::cache::View;
 use crate::exchange::Warnings;
+use crate::objects::{ObjectAt, Objects, Swapped};
 use crate::status::{ApiError, GroupResource};
 use crate::user::User;
 
-pub use objects::{ObjectAt, Objects, Swapped};
 pub use passes::Passes;
 pub use reserve::{Allocator, Reservation};
 pub use settings::AdmissionConfig;
@@ -77,9 +74,6 @@ impl Operation {
         }
     }
 }
-
-/// The label of an EndpointSlice that names its Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The options of a request that has none.
 static NO_OPTIONS: Value = Value::Null;

@@ -197,10 +197,11 @@ impl Plugin for Resize {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::kind::{Kind, lookup};
+    use kijabi_meta::catalogue::lookup;
+    use kijabi_meta::kind::Kind;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
     use crate::user::User;
 
     fn class(made: &str, is_default: &str, may_grow: bool) -> Value {

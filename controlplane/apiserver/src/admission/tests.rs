@@ -1,10 +1,10 @@
 //! The whole chain on single objects: what is filled in, what is refused, and in which words.
 
-use kijabi_meta::kind;
+use kijabi_meta::catalogue;
 use serde_json::json;
 
-use super::fixture::Fixture;
 use super::*;
+use crate::objects::fixture::Fixture;
 
 fn chain() -> Chain {
     let namespace = |name: &str, phase: &str| json!({"kind": "namespaces", "metadata": {"name": name}, "status": {"phase": phase}});
@@ -45,7 +45,7 @@ const POD: (&str, &str, &str) = ("", "pods", "");
 async fn admit(asked: Asked<'_>, mut object: Value) -> Result<Value, String> {
     let user = user(asked.user);
     let (group, plural, subresource) = asked.place;
-    let kind = kind::lookup(group, "v1", plural).unwrap();
+    let kind = catalogue::lookup(group, "v1", plural).unwrap();
     let attributes = Attributes {
         subresource,
         namespace: asked.at.0,
@@ -271,7 +271,7 @@ impl Plugin for Counter {
 
 #[tokio::test]
 async fn whoever_asks_for_a_second_pass_gets_one() {
-    let (user, kind) = (User::default(), kind::lookup("", "v1", "pods").unwrap());
+    let (user, kind) = (User::default(), catalogue::lookup("", "v1", "pods").unwrap());
     for (asks, passes) in [(false, 1), (true, 2)] {
         let plugins: Vec<Box<dyn Plugin>> = vec![
             Box::new(Counter { name: "first", asks: false }),

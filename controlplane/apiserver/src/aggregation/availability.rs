@@ -13,11 +13,11 @@ use kijabi_meta::kinds::apiservice;
 use serde_json::{Value, json};
 
 use super::{Aggregation, GROUP, PATH, PLURAL, Remote, own_request};
-use crate::admission::{ObjectAt, Objects as _};
-use crate::cache::{Selection, Start, Step, WatchCache};
+use crate::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::discovery::RemoteVersion;
 use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::loopback::Loopback;
+use crate::objects::{ObjectAt, Objects as _};
 use crate::outbound::{Destination, ready};
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -63,9 +63,9 @@ impl Availability {
             tokio::select! {
                 step = watcher.next() => match step {
                     // Another server may see it differently: they must not answer each other at once.
-                    Step::Events(_) | Step::InitialEnd => tokio::time::sleep(RETRY).await,
-                    Step::Failed(error) => return Err(error),
-                    Step::Ended => return Ok(()),
+                    WatchItem::Events(_) | WatchItem::InitialEnd => tokio::time::sleep(RETRY).await,
+                    WatchItem::Failed(error) => return Err(error),
+                    WatchItem::Ended => return Ok(()),
                 },
                 () = tokio::time::sleep(pause) => {}
             }

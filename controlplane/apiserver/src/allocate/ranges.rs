@@ -14,7 +14,7 @@ use kijabi_base::tasks::Shutdown;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
-use crate::cache::{Selection, Start, Step, View, WatchCache};
+use crate::cache::{Selection, Start, View, WatchCache, WatchItem};
 use crate::config::Ipv4Cidr;
 use crate::loopback::Loopback;
 use crate::registry::Registry;
@@ -89,9 +89,9 @@ impl Ranges {
             tokio::select! {
                 step = watcher.next() => match step {
                     // Another server may be behind: they must not answer each other at once.
-                    Step::Events(_) | Step::InitialEnd => tokio::time::sleep(RETRY).await,
-                    Step::Failed(error) => return Err(error),
-                    Step::Ended => return Ok(()),
+                    WatchItem::Events(_) | WatchItem::InitialEnd => tokio::time::sleep(RETRY).await,
+                    WatchItem::Failed(error) => return Err(error),
+                    WatchItem::Ended => return Ok(()),
                 },
                 () = tokio::time::sleep(PERIOD) => {}
             }

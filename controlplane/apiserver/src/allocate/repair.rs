@@ -12,7 +12,7 @@ use kijabi_base::tasks::Shutdown;
 
 use super::pool::{Claim, Owner, Pool};
 use super::{Services, addresses_of, ports_of};
-use crate::admission::Objects;
+use crate::objects::Objects;
 use crate::status::ApiError;
 use crate::storage::Revision;
 

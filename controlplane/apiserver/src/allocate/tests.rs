@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use kijabi_meta::kind;
+use kijabi_meta::catalogue;
 
 use super::*;
-use crate::admission::fixture::Fixture;
+use crate::objects::fixture::Fixture;
 use crate::testing::Etcd;
 use crate::user::User;
 
@@ -24,7 +24,7 @@ async fn setup(range: &str, ports: (u16, u16)) -> Setup {
 impl Setup {
     fn attributes<'a>(&'a self, name: &'a str, old: Option<&'a Value>) -> Attributes<'a> {
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
-        let kind = kind::lookup("", "v1", "services").unwrap();
+        let kind = catalogue::lookup("", "v1", "services").unwrap();
         Attributes { namespace: "g", name, old, ..Attributes::new(&self.user, operation, kind) }
     }
 

@@ -11,7 +11,7 @@ use kijabi_credentials::token::{SECRET_NAMESPACE, SECRET_TYPE, USER_PREFIX};
 use kijabi_credentials::{BootstrapToken, TokenSecret};
 use serde_json::Value;
 
-use crate::admission::{ObjectAt, Objects};
+use crate::objects::{ObjectAt, Objects};
 use crate::status::ApiError;
 use crate::user::User;
 
@@ -50,7 +50,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     /// Objects whose store must not be read.
     struct CacheOnly(Fixture);

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::admission::{ObjectAt, Objects};
+use crate::objects::{ObjectAt, Objects};
 use crate::status::ApiError;
 use crate::user::{SERVICE_ACCOUNT_PREFIX, User};
 

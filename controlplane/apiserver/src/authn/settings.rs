@@ -10,8 +10,8 @@ use super::oidc;
 use super::oidc::file::{Anonymous, ClaimRule, Configuration, Issuer, Jwt, Mappings, Source};
 use super::static_tokens::StaticTokens;
 use super::token::Tokens;
-use crate::admission::Objects;
 use crate::configuration::{self, BadConfiguration, bad};
+use crate::objects::Objects;
 
 /// Ways in which tokens of a configuration file may be signed.
 const ALGORITHMS: [&str; 8] =

@@ -17,8 +17,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::jwt::TokenKeys;
 use super::{bootstrap, legacy};
-use crate::admission::{ObjectAt, Objects};
 use crate::limits::VERIFIED_TOKENS_MAX;
+use crate::objects::{ObjectAt, Objects};
 use crate::status::ApiError;
 use crate::user::{SERVICE_ACCOUNT_PREFIX, User};
 
@@ -268,7 +268,7 @@ fn now_seconds() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     fn tokens(objects: Vec<Value>) -> Tokens {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();

@@ -138,7 +138,7 @@ fn name(object: &Value) -> &str {
 mod tests {
     use std::collections::BTreeSet;
 
-    use kijabi_meta::kind;
+    use kijabi_meta::catalogue;
 
     use super::*;
 
@@ -149,7 +149,7 @@ mod tests {
         let mut there = BTreeSet::new();
         for object in &all {
             let kind = object["kind"].as_str().unwrap();
-            let rules = kind::by_kind(GROUP, "v1", kind).unwrap().strategy;
+            let rules = catalogue::by_kind(GROUP, "v1", kind).unwrap().strategy;
             assert!(rules.validate_create(object).is_empty(), "{object}");
             let namespace = &object["metadata"]["namespace"];
             assert!(there.insert(key(kind, namespace, name(object))), "twice: {object}");

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use self::rule::{Asked, Rule};
 use self::view::{KINDS, Policy};
-use crate::admission::Objects;
+use crate::objects::Objects;
 use crate::request::RequestInfo;
 use crate::status::{ApiError, GroupResource};
 use crate::user::{MASTERS, User};
@@ -188,7 +188,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     fn user(name: &str, groups: &[&str]) -> User {
         let groups = groups.iter().map(|g| (*g).to_owned()).collect();

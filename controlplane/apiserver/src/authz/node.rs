@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::admission::{ObjectAt, Objects};
+use crate::objects::{ObjectAt, Objects};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 
@@ -275,7 +275,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     /// A store with one pod that the cache has not heard of yet.
     struct Unheard(Option<Arc<Value>>);

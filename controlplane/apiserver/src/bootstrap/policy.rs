@@ -13,7 +13,7 @@ use crate::loopback::{Loopback, Refused};
 
 /// What is to be done with an object.
 #[derive(Debug, PartialEq)]
-enum Step {
+enum ReconcileStep {
     Create,
     Update(Value),
     Recreate,
@@ -55,7 +55,7 @@ async fn list(
     Ok(items.into_iter().map(with_type).collect())
 }
 
-async fn carry_out(client: &Loopback, wanted: &Value, step: Step) -> Result<(), Refused> {
+async fn carry_out(client: &Loopback, wanted: &Value, step: ReconcileStep) -> Result<(), Refused> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
     let collection = match text(&wanted["metadata"]["namespace"]) {
@@ -64,9 +64,9 @@ async fn carry_out(client: &Loopback, wanted: &Value, step: Step) -> Result<(), 
     };
     let path = format!("{collection}/{}", text(&wanted["metadata"]["name"]));
     match step {
-        Step::Create => client.ensure(&collection, wanted).await,
-        Step::Update(object) => client.update(&path, &object).await.map(drop),
-        Step::Recreate => {
+        ReconcileStep::Create => client.ensure(&collection, wanted).await,
+        ReconcileStep::Update(object) => client.update(&path, &object).await.map(drop),
+        ReconcileStep::Recreate => {
             client.delete(&path).await?;
             client.ensure(&collection, wanted).await
         }
@@ -74,13 +74,13 @@ async fn carry_out(client: &Loopback, wanted: &Value, step: Step) -> Result<(), 
 }
 
 /// What `present` needs to be at least what is wanted.
-fn step(present: Option<&Value>, wanted: &Value) -> Option<Step> {
-    let Some(present) = present else { return Some(Step::Create) };
+fn step(present: Option<&Value>, wanted: &Value) -> Option<ReconcileStep> {
+    let Some(present) = present else { return Some(ReconcileStep::Create) };
     if present["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
     }
     if present["roleRef"] != wanted["roleRef"] {
-        return Some(Step::Recreate);
+        return Some(ReconcileStep::Recreate);
     }
     let mut object = present.clone();
     for field in ["labels", "annotations"] {
@@ -110,7 +110,7 @@ fn step(present: Option<&Value>, wanted: &Value) -> Option<Step> {
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|field, value| !value.is_null() || present.get(field).is_some());
     }
-    (object != *present).then_some(Step::Update(object))
+    (object != *present).then_some(ReconcileStep::Update(object))
 }
 
 /// Appends to a list that may not be there yet.
@@ -138,7 +138,7 @@ mod tests {
     fn what_is_in_place_stays_as_it_is() {
         for object in defaults::objects() {
             assert_eq!(step(Some(&object), &object), None);
-            assert_eq!(step(None, &object), Some(Step::Create));
+            assert_eq!(step(None, &object), Some(ReconcileStep::Create));
         }
     }
 
@@ -149,7 +149,9 @@ mod tests {
         let own = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         present["rules"] = json!([own]);
         present["metadata"]["labels"] = json!({"mine": "yes"});
-        let Some(Step::Update(mended)) = step(Some(&present), &wanted) else { panic!("no update") };
+        let Some(ReconcileStep::Update(mended)) = step(Some(&present), &wanted) else {
+            panic!("no update")
+        };
         let rules = Rule::all_of(&mended);
         assert_eq!(mended["rules"][0], own);
         assert_eq!(missing(&rules, &Rule::all_of(&wanted)), Ok(Vec::new()));
@@ -169,9 +171,11 @@ mod tests {
         let wanted = wanted.iter().find(of_admin).unwrap();
         let mut present = wanted.clone();
         present["subjects"] = json!([{"kind": "User", "name": "alice"}]);
-        let Some(Step::Update(mended)) = step(Some(&present), wanted) else { panic!("no update") };
+        let Some(ReconcileStep::Update(mended)) = step(Some(&present), wanted) else {
+            panic!("no update")
+        };
         assert_eq!(mended["subjects"].as_array().unwrap().len(), 2);
         present["roleRef"]["name"] = "view".into();
-        assert_eq!(step(Some(&present), wanted), Some(Step::Recreate));
+        assert_eq!(step(Some(&present), wanted), Some(ReconcileStep::Recreate));
     }
 }

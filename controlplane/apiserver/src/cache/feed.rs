@@ -18,7 +18,7 @@ use crate::limits::{
     CACHE_FILL_PROGRESS_PERIOD, CACHE_IDLE_PROGRESS_PERIOD, CACHE_PAST_REVISIONS_MAX,
     CACHE_PROGRESS_PERIOD, FEED_RETRY_MAX,
 };
-use crate::storage::{self, Change, Feed, FeedItem, Pages, Record, Revision, StoreError};
+use crate::storage::{self, Feed, FeedItem, KeyEvent, Pages, Record, Revision, StoreError};
 
 const RETRY_MIN: Duration = Duration::from_millis(50);
 
@@ -196,7 +196,7 @@ impl WatchCache {
         interest::wake(&asleep);
     }
 
-    fn arrival(&self, change: &Change) -> Option<Arrival> {
+    fn arrival(&self, change: &KeyEvent) -> Option<Arrival> {
         let place = self.range.rest_of(&change.key)?.into();
         let now = change.now.as_ref().map(|record| self.read(record)).transpose();
         Some(Arrival { revision: change.revision, place, now })

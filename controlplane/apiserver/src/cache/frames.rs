@@ -108,14 +108,14 @@ impl Framed {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::kind;
+    use kijabi_meta::catalogue;
 
     use super::*;
 
     #[test]
     fn a_frame_is_written_once_for_each_form() {
         let form = |plural: &str, words: &str| Form {
-            kind: kind::lookup("", "v1", plural).unwrap().into(),
+            kind: catalogue::lookup("", "v1", plural).unwrap().into(),
             words: words.into(),
         };
         let frames = Frames::default();

@@ -203,7 +203,7 @@ fn demand(selection: &Selection) -> Option<(&'static str, Box<str>)> {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::kind;
+    use kijabi_meta::catalogue;
     use kijabi_meta::selector::FieldSelector;
     use serde_json::json;
 
@@ -222,7 +222,7 @@ mod tests {
     fn put(state: &mut State, place: &str, node: &str) {
         let revision = next(state);
         let object = json!({"metadata": {}, "spec": {"nodeName": node}});
-        let pods = kind::lookup("", "v1", "pods").unwrap();
+        let pods = catalogue::lookup("", "v1", "pods").unwrap();
         let now = Ok(Some(Entry::new(pods, place, revision, &object)));
         state.apply(vec![Arrival { revision, place: place.into(), now }], revision);
     }

@@ -27,7 +27,7 @@ pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
 pub use selection::Selection;
 pub use state::{Event, EventKind};
-pub use watcher::{Start, Step, WatchedEvent, Watcher};
+pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
 
 use crate::limits::CACHE_FRESH_WAIT;
 use crate::status::ApiError;

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kijabi_base::tasks::{self, Shutdown};
-use kijabi_meta::kind;
+use kijabi_meta::catalogue;
 
 use super::*;
 use crate::storage::{Cas, Key};
@@ -32,14 +32,14 @@ async fn started_asking(
     shutdown: &Shutdown,
     asks_progress: Arc<AtomicBool>,
 ) -> Arc<WatchCache> {
-    let config_maps = kind::lookup("", "v1", "configmaps").unwrap().into();
+    let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client, asks_progress).unwrap();
     tasks::spawn("cache", cache.clone().run(shutdown.clone()));
     cache.wait_fresh(Revision(0)).await.unwrap();
     cache
 }
 
-async fn next(watcher: &mut Watcher) -> Step {
+async fn next(watcher: &mut Watcher) -> WatchItem {
     tokio::time::timeout(Duration::from_secs(10), watcher.next()).await.expect("nothing in 10 s")
 }
 
@@ -64,7 +64,7 @@ async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
     let revision = write(&direct, "a").await;
     gate.set_open(true);
     until_fresh(&cache, revision).await;
-    let Step::Events(events) = next(&mut watcher).await else { panic!("no event") };
+    let WatchItem::Events(events) = next(&mut watcher).await else { panic!("no event") };
     assert_eq!((events.len(), events[0].kind), (1, EventKind::Added));
     assert_eq!(events[0].entry.name(), "a");
     shutdown.trigger();
@@ -104,12 +104,14 @@ async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers
     direct.compact(last).await.unwrap();
     gate.set_open(true);
     until_fresh(&cache, last).await;
-    assert!(matches!(next(&mut watcher).await, Step::Ended));
+    assert!(matches!(next(&mut watcher).await, WatchItem::Ended));
     let names: Vec<_> = cache.snapshot(&Selection::default()).unwrap().entries;
     let names: Vec<_> = names.iter().map(|entry| entry.name()).collect();
     assert_eq!(names, ["b"]);
     let mut late = cache.watch(Start::After(first), Selection::default()).unwrap();
-    let Step::Failed(error) = next(&mut late).await else { panic!("an old version was taken") };
+    let WatchItem::Failed(error) = next(&mut late).await else {
+        panic!("an old version was taken")
+    };
     assert_eq!(error.reason(), "Expired");
     shutdown.trigger();
 }
@@ -118,7 +120,7 @@ async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers
 async fn a_cache_that_cannot_fill_says_so() {
     let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let client = Client::connect(&[format!("http://{unused}")]).unwrap();
-    let config_maps = kind::lookup("", "v1", "configmaps").unwrap().into();
+    let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client, Arc::new(AtomicBool::new(true))).unwrap();
     let error = cache.wait_fresh(Revision(0)).await.unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), (429, "storage is (re)initializing"));
@@ -133,7 +135,7 @@ async fn a_watch_of_what_is_no_longer_served_ends() {
     cache.close();
     let mut late = cache.watch(Start::Now, Selection::default()).unwrap();
     for watcher in [&mut early, &mut late] {
-        assert!(matches!(next(watcher).await, Step::Ended));
+        assert!(matches!(next(watcher).await, WatchItem::Ended));
     }
     shutdown.trigger();
 }

@@ -40,7 +40,7 @@ pub struct WatchedEvent {
 
 /// What comes next on a watch.
 #[derive(Debug)]
-pub enum Step {
+pub enum WatchItem {
     /// Events, at least one.
     Events(Vec<WatchedEvent>),
     /// The objects that were there have all been told.
@@ -132,15 +132,15 @@ impl Watcher {
     }
 
     /// The next events; waits until there are some. May be dropped and called again at any time.
-    pub async fn next(&mut self) -> Step {
+    pub async fn next(&mut self) -> WatchItem {
         if let Some(initial) = self.initial.as_mut() {
             let added = |entry| WatchedEvent { kind: EventKind::Added, entry, event: None };
             let batch: Vec<_> = initial.take(WATCH_BATCH_EVENTS_MAX).map(added).collect();
             if !batch.is_empty() {
-                return Step::Events(batch);
+                return WatchItem::Events(batch);
             }
             self.initial = None;
-            return Step::InitialEnd;
+            return WatchItem::InitialEnd;
         }
         loop {
             if !self.behind {
@@ -148,18 +148,18 @@ impl Watcher {
             }
             match self.advance() {
                 Err(end) => return end,
-                Ok(events) if !events.is_empty() => return Step::Events(events),
+                Ok(events) if !events.is_empty() => return WatchItem::Events(events),
                 Ok(_) => {}
             }
         }
     }
 
     /// Moves the cursor on by one batch; an error is the end of the watch.
-    fn advance(&mut self) -> Result<Vec<WatchedEvent>, Step> {
+    fn advance(&mut self) -> Result<Vec<WatchedEvent>, WatchItem> {
         let events = {
             let state = self.cache.state.read();
             if state.generation() != self.generation {
-                return Err(Step::Ended);
+                return Err(WatchItem::Ended);
             }
             if let Some(missed) = self.alarm.take_missed()
                 && !self.behind
@@ -170,7 +170,7 @@ impl Watcher {
             let found = state.since(self.cursor, WATCH_BATCH_EVENTS_MAX);
             let (events, reached) = found.map_err(|too_old| {
                 let text = format!("too old resource version: {} ({})", self.cursor, too_old.floor);
-                Step::Failed(ApiError::expired(text))
+                WatchItem::Failed(ApiError::expired(text))
             })?;
             self.behind = reached < state.revision();
             self.cursor = reached;

@@ -52,7 +52,7 @@ pub struct Connections {
 }
 
 /// A request for another protocol, with all that the answer depends on.
-struct Change {
+struct UpgradeRequest {
     headers: HeaderMap,
     client: OnUpgrade,
     agent: Agent,
@@ -130,7 +130,7 @@ impl Connections {
             ApiError::too_many_requests("too many connections to pods, please try again later", 1)
         })?;
         let target = format!("{path}?{}", options::for_node(&options));
-        let change = Change { headers, client, agent, target, room };
+        let change = UpgradeRequest { headers, client, agent, target, room };
         let offered = websocket::offered(&change.headers);
         if info.subresource != "portforward" && offered.contains(&session::PROTOCOL) {
             return self.translate(change, options);
@@ -169,8 +169,8 @@ impl Connections {
     }
 
     /// Speaks WebSocket with the client and SPDY with the node.
-    fn translate(&self, change: Change, options: Value) -> Result<Response, ApiError> {
-        let Change { headers, client, agent, target, room } = change;
+    fn translate(&self, change: UpgradeRequest, options: Value) -> Result<Response, ApiError> {
+        let UpgradeRequest { headers, client, agent, target, room } = change;
         let response = websocket::accept(&headers, session::PROTOCOL)?;
         let session = Session { nodes: self.nodes.clone(), agent, target, options };
         tasks::spawn_until("pod-session", self.registry.shutdown().clone(), async move {
@@ -181,7 +181,7 @@ impl Connections {
     }
 
     /// Takes the client's SPDY out of its WebSocket messages.
-    async fn tunnel(&self, change: Change) -> Result<Response, ApiError> {
+    async fn tunnel(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
         let mut headers = HeaderMap::new();
         let offered = websocket::offered(&change.headers);
         for protocol in offered.iter().filter_map(|one| one.strip_prefix(TUNNEL)) {
@@ -207,7 +207,7 @@ impl Connections {
     }
 
     /// Lets client and node find out themselves what they speak.
-    async fn pass_on(&self, change: Change) -> Result<Response, ApiError> {
+    async fn pass_on(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
         let mut headers = change.headers.clone();
         let protocol = headers.get(header::UPGRADE).cloned();
         forward::strip(&mut headers);
@@ -234,7 +234,7 @@ impl Connections {
 
     async fn ask(
         &self,
-        change: &Change,
+        change: &UpgradeRequest,
         method: Method,
         headers: HeaderMap,
     ) -> Result<http::Response<hyper::body::Incoming>, ApiError> {

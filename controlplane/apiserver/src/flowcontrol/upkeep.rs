@@ -14,7 +14,7 @@ use kijabi_meta::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
 use serde_json::{Value, json};
 
 use super::{GROUP, LEVELS, SCHEMAS};
-use crate::cache::{Selection, Start, Step, WatchCache, Watcher};
+use crate::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
 use crate::loopback::{Loopback, Refused};
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -77,9 +77,9 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
 /// Waits for a change; `false` if the watch has ended.
 async fn changed(watcher: &mut Watcher) -> Result<bool, ApiError> {
     match watcher.next().await {
-        Step::Events(_) | Step::InitialEnd => Ok(true),
-        Step::Failed(error) => Err(error),
-        Step::Ended => Ok(false),
+        WatchItem::Events(_) | WatchItem::InitialEnd => Ok(true),
+        WatchItem::Failed(error) => Err(error),
+        WatchItem::Ended => Ok(false),
     }
 }
 

@@ -10,7 +10,7 @@ use kijabi_meta::codec;
 use kijabi_meta::managed::{self, ApplyError};
 use serde_json::Value;
 
-use super::change::Change;
+use super::change::GuaranteedUpdate;
 use super::managed as tracking;
 use super::managed::Tracking;
 use super::options::{FieldValidation, WriteOptions};
@@ -29,7 +29,7 @@ impl Handlers {
         let wished =
             |present: &Value| applied(call, options, &config, duplicates.as_deref(), present);
         let mut wish = wished;
-        let change = Change {
+        let change = GuaranteedUpdate {
             call,
             options,
             rules: update::rules_of(call.subresource()),

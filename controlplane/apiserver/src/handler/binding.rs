@@ -8,7 +8,7 @@ use kijabi_meta::codec::Expected;
 use kijabi_meta::objectmeta;
 use serde_json::{Value, json};
 
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::managed::Tracking;
 use super::options::WriteOptions;
 use super::{Call, Handlers, decode, delete, is_terminating, meta, timestamp};
@@ -42,7 +42,7 @@ impl Handlers {
         let pods = Registry::kind("", "v1", "pods").ok_or_else(ApiError::unknown_resource)?;
         let pod_call = call.about(pods, &name);
         let mut wish = |old: &Value| bound(&name, old, &binding);
-        let change = Change {
+        let change = GuaranteedUpdate {
             call: &pod_call,
             options: &options,
             rules: Rules::Own,

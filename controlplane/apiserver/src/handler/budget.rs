@@ -7,7 +7,7 @@
 use kijabi_meta::selector::LabelSelector;
 use serde_json::{Value, json};
 
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::managed::Tracking;
 use super::options::WriteOptions;
 use super::{Call, Handlers, is_terminating, meta, timestamp};
@@ -55,7 +55,7 @@ impl Handlers {
         let kind = Registry::kind("policy", "v1", "poddisruptionbudgets");
         let of_budget = call.about(kind.ok_or_else(ApiError::unknown_resource)?, budget);
         let mut wish = |budget: &Value| taken(budget, &call.name, &timestamp());
-        let change = Change {
+        let change = GuaranteedUpdate {
             call: &of_budget,
             options,
             rules: Rules::Own,

@@ -65,7 +65,7 @@ pub(super) enum Rules {
 pub(super) type Wish<'a> = dyn FnMut(&Value) -> Result<Value, ApiError> + Send + 'a;
 
 /// A change that is to be made.
-pub(super) struct Change<'a> {
+pub(super) struct GuaranteedUpdate<'a> {
     pub(super) call: &'a Call,
     pub(super) options: &'a WriteOptions,
     pub(super) rules: Rules,
@@ -93,7 +93,10 @@ enum Plan {
 
 impl Handlers {
     /// Changes the object that `call` names; `None` if there is none.
-    pub(super) async fn change(&self, mut change: Change<'_>) -> Result<Option<Changed>, ApiError> {
+    pub(super) async fn change(
+        &self,
+        mut change: GuaranteedUpdate<'_>,
+    ) -> Result<Option<Changed>, ApiError> {
         let call = change.call;
         let registry = self.registry();
         // One that cannot be read there may be mended in the store by now.
@@ -179,7 +182,7 @@ impl Handlers {
 
     async fn plan(
         &self,
-        change: &mut Change<'_>,
+        change: &mut GuaranteedUpdate<'_>,
         stored: &Stored,
     ) -> Result<(Plan, Reservation), ApiError> {
         let old = &stored.object;
@@ -211,7 +214,7 @@ impl Handlers {
     /// Admission, the kind's rules and the checks of an update, in Kubernetes' order.
     async fn check_update(
         &self,
-        change: &mut Change<'_>,
+        change: &mut GuaranteedUpdate<'_>,
         stored: &Stored,
         new: &mut Value,
     ) -> Result<(), ApiError> {

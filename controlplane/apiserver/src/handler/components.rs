@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::options::ListOptions;
 use super::{Call, Handlers, managed, meta};
-use crate::admission::{ObjectAt, Objects as _};
 use crate::exchange::Response;
 use crate::negotiate::{ListMeta, ListWriter};
+use crate::objects::{ObjectAt, Objects as _};
 use crate::status::ApiError;
 
 /// Whether the request is for this kind.

@@ -8,7 +8,7 @@ use kijabi_meta::codec::Expected;
 use serde_json::{Value, json};
 
 use super::budget::{in_progress, is_free, spares_unready};
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::delete::status_response;
 use super::deletion::check_preconditions;
 use super::managed::Tracking;
@@ -95,8 +95,13 @@ impl Handlers {
                 _ => Ok(noted(pod)),
             }
         };
-        let change =
-            Change { call, options, rules: Rules::Own, tracking: Tracking::None, wish: &mut wish };
+        let change = GuaranteedUpdate {
+            call,
+            options,
+            rules: Rules::Own,
+            tracking: Tracking::None,
+            wish: &mut wish,
+        };
         let noted = self.change(change).await?.ok_or_else(|| call.not_found())?;
         let mut delete = delete.clone();
         if expected.is_some() || delete.resource_version.is_some() {

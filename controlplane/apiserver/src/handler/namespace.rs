@@ -7,7 +7,7 @@
 use kijabi_meta::objectmeta;
 use serde_json::Value;
 
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::deletion::{Removed, check_preconditions};
 use super::managed::Tracking;
 use super::options::{DeleteOptions, WriteOptions};
@@ -42,7 +42,7 @@ impl Handlers {
             Ok(new)
         };
         let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
-        let change = Change {
+        let change = GuaranteedUpdate {
             call,
             options: &write,
             rules: Rules::Own,

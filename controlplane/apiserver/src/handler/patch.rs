@@ -11,7 +11,7 @@ use kijabi_meta::patch::{self, PatchError};
 use kijabi_meta::schema::Type;
 use serde_json::Value;
 
-use super::change::Change;
+use super::change::GuaranteedUpdate;
 use super::managed::Tracking;
 use super::options::{FieldValidation, WriteOptions};
 use super::{Call, Handlers, decode, update};
@@ -23,16 +23,16 @@ use crate::status::ApiError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PatchType {
     Apply,
-    Other(patch::Kind),
+    Other(patch::PatchFormat),
 }
 
 impl PatchType {
     pub(super) fn of(call: &Call) -> Result<Self, ApiError> {
         match decode::content_type(&call.headers) {
-            "application/json-patch+json" => Ok(Self::Other(patch::Kind::Json)),
-            "application/merge-patch+json" => Ok(Self::Other(patch::Kind::Merge)),
+            "application/json-patch+json" => Ok(Self::Other(patch::PatchFormat::Json)),
+            "application/merge-patch+json" => Ok(Self::Other(patch::PatchFormat::Merge)),
             "application/strategic-merge-patch+json" if call.kind.custom.is_none() => {
-                Ok(Self::Other(patch::Kind::Strategic))
+                Ok(Self::Other(patch::PatchFormat::Strategic))
             }
             "application/strategic-merge-patch+json" => Err(ApiError::unsupported_media_type(&[
                 "application/json-patch+json",
@@ -48,7 +48,7 @@ impl PatchType {
 /// A patch whose body was read.
 #[derive(Debug)]
 pub(super) struct Patch {
-    pub(super) kind: patch::Kind,
+    pub(super) kind: patch::PatchFormat,
     pub(super) body: Bytes,
 }
 
@@ -127,7 +127,7 @@ impl Handlers {
             call.kind.rules().default(&mut object);
             Ok(object)
         };
-        let change = Change {
+        let change = GuaranteedUpdate {
             call,
             options: &options,
             rules: update::rules_of(call.subresource()),

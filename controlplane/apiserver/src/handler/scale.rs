@@ -12,7 +12,7 @@ use kijabi_meta::selector::LabelSelector;
 use kijabi_meta::{managed, schema};
 use serde_json::{Value, json};
 
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::managed::{self as tracking, Tracking};
 use super::options::WriteOptions;
 use super::patch::{Patch, PatchType};
@@ -86,7 +86,7 @@ impl Handlers {
             set_replicas(&call.kind, &mut new, &scale_of(&call.kind, &applied))?;
             Ok(new)
         };
-        let change = Change {
+        let change = GuaranteedUpdate {
             call,
             options,
             rules: Rules::Object,
@@ -117,7 +117,7 @@ impl Handlers {
             set_replicas(&call.kind, &mut new, &scale)?;
             Ok(new)
         };
-        let change = Change {
+        let change = GuaranteedUpdate {
             call,
             options,
             rules: Rules::Object,

@@ -6,7 +6,7 @@
 use http::StatusCode;
 use serde_json::Value;
 
-use super::change::{Change, Rules};
+use super::change::{GuaranteedUpdate, Rules};
 use super::managed::{self, Tracking};
 use super::options::WriteOptions;
 use super::{Call, Handlers, decode};
@@ -24,8 +24,13 @@ impl Handlers {
         call.kind.rules().default(&mut object);
         let rules = rules_of(call.subresource());
         let mut wish = |_: &Value| Ok(object.clone());
-        let change =
-            Change { call, options: &options, rules, tracking: Tracking::Update, wish: &mut wish };
+        let change = GuaranteedUpdate {
+            call,
+            options: &options,
+            rules,
+            tracking: Tracking::Update,
+            wish: &mut wish,
+        };
         if let Some(changed) = self.change(change).await? {
             return call.output.object(StatusCode::OK, &call.kind, &changed.object);
         }

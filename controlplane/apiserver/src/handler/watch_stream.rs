@@ -17,7 +17,7 @@ use kijabi_meta::selector::FieldSelector;
 use tokio::time::{Sleep, sleep_until};
 
 use super::watch_frame::EventWriter;
-use crate::cache::{Step, Watcher};
+use crate::cache::{WatchItem, Watcher};
 use crate::limits::{BOOKMARK_BEFORE_END, BOOKMARK_PERIOD};
 use crate::registry::Registry;
 use crate::storage::Revision;
@@ -118,17 +118,17 @@ impl WatchStream {
         None
     }
 
-    fn step(&mut self, step: Step) -> Option<Bytes> {
+    fn step(&mut self, step: WatchItem) -> Option<Bytes> {
         match step {
-            Step::Events(events) if events.is_empty() => None,
-            Step::Events(events) => Some(self.writer.events(&events)),
-            Step::InitialEnd if self.marks_initial_end => self.bookmark(true),
-            Step::InitialEnd => None,
-            Step::Failed(error) => {
+            WatchItem::Events(events) if events.is_empty() => None,
+            WatchItem::Events(events) => Some(self.writer.events(&events)),
+            WatchItem::InitialEnd if self.marks_initial_end => self.bookmark(true),
+            WatchItem::InitialEnd => None,
+            WatchItem::Failed(error) => {
                 self.ended = true;
                 Some(self.writer.error(&error))
             }
-            Step::Ended => {
+            WatchItem::Ended => {
                 self.ended = true;
                 None
             }
@@ -156,16 +156,16 @@ async fn converted(
     registry: &Registry,
     writer: &EventWriter,
     fields: &FieldSelector,
-    step: Step,
-) -> Step {
-    let Step::Events(mut events) = step else { return step };
+    step: WatchItem,
+) -> WatchItem {
+    let WatchItem::Events(mut events) = step else { return step };
     let outcome = if fields.is_empty() {
         let entries = events.iter_mut().map(|event| &mut event.entry).collect();
         registry.convert_entries(writer.kind(), entries).await.map(|()| events)
     } else {
         registry.select_events(writer.kind(), fields, events).await
     };
-    outcome.map_or_else(Step::Failed, Step::Events)
+    outcome.map_or_else(WatchItem::Failed, WatchItem::Events)
 }
 
 /// Resolves when the time has come; never if there is none.

@@ -23,9 +23,9 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
-use crate::admission::Objects;
 use crate::body::{self, RequestBody};
 use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
+use crate::objects::Objects;
 use crate::pki::KeyCert;
 use connection::{Connections, Sender};
 pub(crate) use connection::{once, text};

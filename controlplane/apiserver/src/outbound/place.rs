@@ -10,7 +10,7 @@ use kijabi_base::rng;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 
-use crate::admission::{ObjectAt, Objects};
+use crate::objects::{ObjectAt, Objects};
 
 /// The port of HTTPS.
 const PORT: u16 = 443;
@@ -183,7 +183,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admission::fixture::Fixture;
+    use crate::objects::fixture::Fixture;
 
     #[tokio::test]
     async fn a_service_is_its_ready_endpoints() {

@@ -26,7 +26,7 @@ pub use lease::LeasePool;
 pub use members::{StoreOverride, StoreTls};
 pub use pages::Pages;
 pub use record::{Record, decode, encode};
-pub use watch::{Change, Feed, FeedItem};
+pub use watch::{Feed, FeedItem, KeyEvent};
 
 /// A revision of the store; an object's resourceVersion is the revision of its last write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

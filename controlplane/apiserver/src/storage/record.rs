@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use kijabi_meta::custom::old_form;
-use kijabi_meta::{codec, kind};
+use kijabi_meta::{catalogue, codec};
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -64,7 +64,9 @@ pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, Sto
 fn defaulted(mut object: Value) -> Value {
     let api_version = object["apiVersion"].as_str().unwrap_or_default();
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    if let Some(kind) = kind::by_kind(group, version, object["kind"].as_str().unwrap_or_default()) {
+    if let Some(kind) =
+        catalogue::by_kind(group, version, object["kind"].as_str().unwrap_or_default())
+    {
         kind.rules().default(&mut object);
     }
     object

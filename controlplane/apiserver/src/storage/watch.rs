@@ -21,7 +21,7 @@ use crate::limits::{STORE_RESPONSE_BYTES_MAX, WATCH_REQUEST_QUEUE_MAX};
 
 /// One change of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct KeyEvent {
     /// When.
     pub revision: Revision,
     /// The object's key.
@@ -34,7 +34,7 @@ pub struct Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedItem {
     /// The changes, in order.
-    pub changes: Vec<Change>,
+    pub changes: Vec<KeyEvent>,
     /// All changes up to here were delivered.
     pub revision: Revision,
 }
@@ -46,7 +46,7 @@ pub struct Feed {
     responses: tonic::Streaming<WatchResponse>,
     client: Client,
     /// Changes of a revision whose other fragments are still to come.
-    partial: Vec<Change>,
+    partial: Vec<KeyEvent>,
 }
 
 impl Feed {
@@ -121,7 +121,7 @@ impl Feed {
         } else {
             self.partial.len()
         };
-        let changes: Vec<Change> = self.partial.drain(..whole).collect();
+        let changes: Vec<KeyEvent> = self.partial.drain(..whole).collect();
         // The header of a response with events may already be ahead of them; they end it.
         let revision = changes.last().map(|last| last.revision);
         Ok(revision.map(|revision| FeedItem { changes, revision }))
@@ -135,10 +135,10 @@ fn canceled(response: &WatchResponse) -> StoreError {
     StoreError::Other(format!("the watch was cancelled: {}", response.cancel_reason))
 }
 
-fn change(client: &Client, event: Event) -> Result<Change, StoreError> {
+fn change(client: &Client, event: Event) -> Result<KeyEvent, StoreError> {
     let removed = event.r#type() == EventType::Delete;
     let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
-    Ok(Change {
+    Ok(KeyEvent {
         revision: Revision(kv.mod_revision),
         key: Bytes::copy_from_slice(&kv.key),
         now: (!removed).then(|| client.record(kv)),

@@ -6,7 +6,7 @@ use super::issues::Issues;
 
 /// What a word is, in the order in which errors list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum TokenKind {
     Equal,
     NotEqual,
     In,
@@ -46,25 +46,25 @@ pub(super) enum Kind {
 }
 
 /// What an expression may begin with.
-pub(super) const FIRST: [Kind; 15] = [
-    Kind::LeftBracket,
-    Kind::LeftBrace,
-    Kind::LeftParen,
-    Kind::Dot,
-    Kind::Minus,
-    Kind::Not,
-    Kind::True,
-    Kind::False,
-    Kind::Null,
-    Kind::Float,
-    Kind::Int,
-    Kind::Uint,
-    Kind::Text,
-    Kind::Bytes,
-    Kind::Name,
+pub(super) const FIRST: [TokenKind; 15] = [
+    TokenKind::LeftBracket,
+    TokenKind::LeftBrace,
+    TokenKind::LeftParen,
+    TokenKind::Dot,
+    TokenKind::Minus,
+    TokenKind::Not,
+    TokenKind::True,
+    TokenKind::False,
+    TokenKind::Null,
+    TokenKind::Float,
+    TokenKind::Int,
+    TokenKind::Uint,
+    TokenKind::Text,
+    TokenKind::Bytes,
+    TokenKind::Name,
 ];
 
-impl Kind {
+impl TokenKind {
     /// How tightly it binds as an operator between two values, and the function that it is.
     pub(super) fn operator(self) -> Option<(u8, &'static str)> {
         Some(match self {
@@ -132,12 +132,12 @@ impl Kind {
 /// A word, by its letters' places.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token {
-    pub(super) kind: Kind,
+    pub(super) kind: TokenKind,
     pub(super) start: usize,
     pub(super) end: usize,
 }
 
-/// The words of `source` with [`Kind::End`] behind them. What is no word is told and passed over.
+/// The words of `source` with [`TokenKind::End`] behind them. What is no word is told and passed over.
 pub(super) fn tokens(source: &[char], issues: &mut Issues) -> Vec<Token> {
     let mut lexer = Lexer { source, at: 0 };
     let mut found = Vec::new();
@@ -159,7 +159,7 @@ pub(super) fn tokens(source: &[char], issues: &mut Issues) -> Vec<Token> {
             }
         }
     }
-    found.push(Token { kind: Kind::End, start: source.len(), end: source.len() });
+    found.push(Token { kind: TokenKind::End, start: source.len(), end: source.len() });
     found
 }
 
@@ -180,20 +180,20 @@ impl Lexer<'_> {
     }
 
     /// Reads a word, or says at which letter it went wrong.
-    fn token(&mut self, letter: char) -> Result<Kind, usize> {
+    fn token(&mut self, letter: char) -> Result<TokenKind, usize> {
         let next = self.letter(1);
         let (length, kind) = match (letter, next) {
-            ('=', Some('=')) => (2, Kind::Equal),
-            ('!', Some('=')) => (2, Kind::NotEqual),
-            ('<', Some('=')) => (2, Kind::LessEqual),
-            ('>', Some('=')) => (2, Kind::GreaterEqual),
-            ('&', Some('&')) => (2, Kind::And),
-            ('|', Some('|')) => (2, Kind::Or),
+            ('=', Some('=')) => (2, TokenKind::Equal),
+            ('!', Some('=')) => (2, TokenKind::NotEqual),
+            ('<', Some('=')) => (2, TokenKind::LessEqual),
+            ('>', Some('=')) => (2, TokenKind::GreaterEqual),
+            ('&', Some('&')) => (2, TokenKind::And),
+            ('|', Some('|')) => (2, TokenKind::Or),
             ('=' | '&' | '|', _) => return Err(self.at + 1),
             ('.', Some('0'..='9')) | ('0'..='9', _) => return Ok(self.number()),
             ('"' | '\'', _) => {
                 self.at = self.text_end(self.at, false)?;
-                return Ok(Kind::Text);
+                return Ok(TokenKind::Text);
             }
             ('`', _) => return self.quoted(),
             ('a'..='z' | 'A'..='Z' | '_', _) => return Ok(self.word()),
@@ -204,14 +204,14 @@ impl Lexer<'_> {
     }
 
     /// A name, or a text with letters before its quotes.
-    fn word(&mut self) -> Kind {
+    fn word(&mut self) -> TokenKind {
         let is_quote = |letter: Option<char>| matches!(letter, Some('"' | '\''));
         let prefix = (self.letter(0), self.letter(1), self.letter(2));
         let text = match prefix {
-            (Some('r' | 'R'), quote, _) if is_quote(quote) => Some((1, true, Kind::Text)),
-            (Some('b' | 'B'), quote, _) if is_quote(quote) => Some((1, false, Kind::Bytes)),
+            (Some('r' | 'R'), quote, _) if is_quote(quote) => Some((1, true, TokenKind::Text)),
+            (Some('b' | 'B'), quote, _) if is_quote(quote) => Some((1, false, TokenKind::Bytes)),
             (Some('b' | 'B'), Some('r' | 'R'), quote) if is_quote(quote) => {
-                Some((2, true, Kind::Bytes))
+                Some((2, true, TokenKind::Bytes))
             }
             _ => None,
         };
@@ -224,25 +224,25 @@ impl Lexer<'_> {
         let start = self.at;
         self.at = self.end_of(start, |one| one.is_ascii_alphanumeric() || one == '_');
         match self.source[start..self.at].iter().collect::<String>().as_str() {
-            "in" => Kind::In,
-            "true" => Kind::True,
-            "false" => Kind::False,
-            "null" => Kind::Null,
-            _ => Kind::Name,
+            "in" => TokenKind::In,
+            "true" => TokenKind::True,
+            "false" => TokenKind::False,
+            "null" => TokenKind::Null,
+            _ => TokenKind::Name,
         }
     }
 
-    fn quoted(&mut self) -> Result<Kind, usize> {
+    fn quoted(&mut self) -> Result<TokenKind, usize> {
         let fits = |one: char| one.is_ascii_alphanumeric() || "_.-/ ".contains(one);
         let end = self.end_of(self.at + 1, fits);
         if end == self.at + 1 || self.source.get(end) != Some(&'`') {
             return Err(end);
         }
         self.at = end + 1;
-        Ok(Kind::Quoted)
+        Ok(TokenKind::Quoted)
     }
 
-    fn number(&mut self) -> Kind {
+    fn number(&mut self) -> TokenKind {
         let digits = |lexer: &Self, from: usize| lexer.end_of(from, |one| one.is_ascii_digit());
         let is = |lexer: &Self, at: usize, letters: &str| {
             lexer.source.get(at).is_some_and(|one| letters.contains(*one))
@@ -250,25 +250,25 @@ impl Lexer<'_> {
         let start = self.at;
         let hex_end = self.end_of(start + 2, |one| one.is_ascii_hexdigit());
         let mut end = digits(self, start);
-        let mut kind = Kind::Int;
+        let mut kind = TokenKind::Int;
         if is(self, start, "0") && is(self, start + 1, "x") && hex_end > start + 2 {
             end = hex_end;
         } else {
             let fraction_end = digits(self, end + 1);
             if is(self, end, ".") && fraction_end > end + 1 {
                 end = fraction_end;
-                kind = Kind::Float;
+                kind = TokenKind::Float;
             }
             let exponent = end + 1 + usize::from(is(self, end + 1, "+-"));
             let exponent_end = digits(self, exponent);
             if is(self, end, "eE") && exponent_end > exponent {
                 end = exponent_end;
-                kind = Kind::Float;
+                kind = TokenKind::Float;
             }
         }
-        if kind == Kind::Int && is(self, end, "uU") {
+        if kind == TokenKind::Int && is(self, end, "uU") {
             end += 1;
-            kind = Kind::Uint;
+            kind = TokenKind::Uint;
         }
         self.at = end;
         kind
@@ -323,26 +323,26 @@ impl Lexer<'_> {
     }
 }
 
-fn single(letter: char) -> Option<Kind> {
+fn single(letter: char) -> Option<TokenKind> {
     Some(match letter {
-        '<' => Kind::Less,
-        '>' => Kind::Greater,
-        '[' => Kind::LeftBracket,
-        ']' => Kind::RightBracket,
-        '{' => Kind::LeftBrace,
-        '}' => Kind::RightBrace,
-        '(' => Kind::LeftParen,
-        ')' => Kind::RightParen,
-        '.' => Kind::Dot,
-        ',' => Kind::Comma,
-        '-' => Kind::Minus,
-        '!' => Kind::Not,
-        '?' => Kind::Question,
-        ':' => Kind::Colon,
-        '+' => Kind::Plus,
-        '*' => Kind::Star,
-        '/' => Kind::Slash,
-        '%' => Kind::Percent,
+        '<' => TokenKind::Less,
+        '>' => TokenKind::Greater,
+        '[' => TokenKind::LeftBracket,
+        ']' => TokenKind::RightBracket,
+        '{' => TokenKind::LeftBrace,
+        '}' => TokenKind::RightBrace,
+        '(' => TokenKind::LeftParen,
+        ')' => TokenKind::RightParen,
+        '.' => TokenKind::Dot,
+        ',' => TokenKind::Comma,
+        '-' => TokenKind::Minus,
+        '!' => TokenKind::Not,
+        '?' => TokenKind::Question,
+        ':' => TokenKind::Colon,
+        '+' => TokenKind::Plus,
+        '*' => TokenKind::Star,
+        '/' => TokenKind::Slash,
+        '%' => TokenKind::Percent,
         _ => return None,
     })
 }

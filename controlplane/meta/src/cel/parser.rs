@@ -4,7 +4,7 @@
 //! After an error it goes on where it can, so that one look shows more than one error.
 
 use super::issues::Issues;
-use super::lexer::{self, FIRST, Kind, Token};
+use super::lexer::{self, FIRST, Token, TokenKind};
 use super::macros;
 use super::syntax::{Entry, Expr, Field, How, Item, Name, Node, Select};
 use super::value::Value;
@@ -64,7 +64,7 @@ struct Parser<'s> {
     is_recovering: bool,
     depth: usize,
     /// What else could stand here instead of an expression.
-    also: &'static [Kind],
+    also: &'static [TokenKind],
 }
 
 impl Parser<'_> {
@@ -72,14 +72,14 @@ impl Parser<'_> {
         self.tokens[(self.at + ahead).min(self.tokens.len() - 1)]
     }
 
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> TokenKind {
         self.token(0).kind
     }
 
     /// Goes past a word that fits, and says where it began.
     fn take(&mut self) -> usize {
         let token = self.token(0);
-        if token.kind != Kind::End {
+        if token.kind != TokenKind::End {
             self.at += 1;
             self.is_recovering = false;
             self.also = &[];
@@ -87,7 +87,7 @@ impl Parser<'_> {
         token.start
     }
 
-    fn take_if(&mut self, kind: Kind) -> bool {
+    fn take_if(&mut self, kind: TokenKind) -> bool {
         let is_there = self.kind() == kind;
         if is_there {
             self.take();
@@ -102,7 +102,7 @@ impl Parser<'_> {
     /// The word as errors show it.
     fn shown(&self) -> String {
         let token = self.token(0);
-        if token.kind == Kind::End {
+        if token.kind == TokenKind::End {
             return "'<EOF>'".into();
         }
         let text = self.letters(token);
@@ -118,29 +118,31 @@ impl Parser<'_> {
 
     /// Ends it all: what follows is not looked at.
     fn give_up(&mut self, text: &str) {
-        if self.kind() != Kind::End || !self.is_recovering {
+        if self.kind() != TokenKind::End || !self.is_recovering {
             self.issues.add_general(text);
         }
         self.at = self.tokens.len() - 1;
         self.is_recovering = true;
     }
 
-    fn expect(&mut self, wanted: Kind) {
+    fn expect(&mut self, wanted: TokenKind) {
         let name = wanted.name();
-        let follows = |kind: Kind| match wanted {
-            Kind::Colon => FIRST.contains(&kind),
+        let follows = |kind: TokenKind| match wanted {
+            TokenKind::Colon => FIRST.contains(&kind),
             _ => {
-                kind <= Kind::Percent
-                    && !matches!(kind, Kind::LeftBrace | Kind::LeftParen | Kind::Not)
+                kind <= TokenKind::Percent
+                    && !matches!(kind, TokenKind::LeftBrace | TokenKind::LeftParen | TokenKind::Not)
             }
         };
         if self.kind() == wanted {
             self.take();
-        } else if self.token(1).kind == wanted && self.kind() != Kind::End {
+        } else if self.token(1).kind == wanted && self.kind() != TokenKind::End {
             self.syntax(&format!("extraneous input {} expecting {name}", self.shown()));
             self.at += 1;
             self.take();
-        } else if follows(self.kind()) || (self.kind() == Kind::End && wanted != Kind::Colon) {
+        } else if follows(self.kind())
+            || (self.kind() == TokenKind::End && wanted != TokenKind::Colon)
+        {
             self.syntax(&format!("missing {name} at {}", self.shown()));
         } else {
             self.syntax(&format!("mismatched input {} expecting {name}", self.shown()));
@@ -148,8 +150,9 @@ impl Parser<'_> {
     }
 
     fn finish(&mut self) {
-        if self.kind() != Kind::End {
-            let what = if self.token(1).kind == Kind::End { "extraneous" } else { "mismatched" };
+        if self.kind() != TokenKind::End {
+            let what =
+                if self.token(1).kind == TokenKind::End { "extraneous" } else { "mismatched" };
             self.syntax(&format!("{what} input {} expecting <EOF>", self.shown()));
         }
     }
@@ -173,12 +176,12 @@ impl Parser<'_> {
     fn expression(&mut self) -> Expr {
         self.nested(|parser| {
             let condition = parser.binary(1);
-            if parser.kind() != Kind::Question {
+            if parser.kind() != TokenKind::Question {
                 return condition;
             }
             let at = parser.take();
             let then = parser.binary(1);
-            parser.expect(Kind::Colon);
+            parser.expect(TokenKind::Colon);
             let otherwise = parser.expression();
             let args = vec![condition, then, otherwise];
             parser.node(at, Node::call("_?_:_", false, args))
@@ -223,9 +226,10 @@ impl Parser<'_> {
         let (kind, at) = (self.kind(), self.token(0).start);
         let mut times = 0;
         // A minus right before a number belongs to it.
-        while matches!(self.kind(), Kind::Not | Kind::Minus)
+        while matches!(self.kind(), TokenKind::Not | TokenKind::Minus)
             && self.kind() == kind
-            && !(kind == Kind::Minus && matches!(self.token(1).kind, Kind::Int | Kind::Float))
+            && !(kind == TokenKind::Minus
+                && matches!(self.token(1).kind, TokenKind::Int | TokenKind::Float))
         {
             self.take();
             times += 1;
@@ -233,7 +237,7 @@ impl Parser<'_> {
         let of = self.member();
         match (times % 2, kind) {
             (0, _) => of,
-            (_, Kind::Not) => self.node(at, Node::call("!_", false, vec![of])),
+            (_, TokenKind::Not) => self.node(at, Node::call("!_", false, vec![of])),
             _ => self.node(at, Node::call("-_", false, vec![of])),
         }
     }
@@ -242,12 +246,12 @@ impl Parser<'_> {
         let mut expr = self.primary();
         loop {
             expr = match self.kind() {
-                Kind::Dot => self.selection(expr),
-                Kind::LeftBracket => {
+                TokenKind::Dot => self.selection(expr),
+                TokenKind::LeftBracket => {
                     let at = self.take();
-                    let name = if self.take_if(Kind::Question) { "_[?_]" } else { "_[_]" };
+                    let name = if self.take_if(TokenKind::Question) { "_[?_]" } else { "_[_]" };
                     let index = self.expression();
-                    self.expect(Kind::RightBracket);
+                    self.expect(TokenKind::RightBracket);
                     self.node(at, Node::call(name, false, vec![expr, index]))
                 }
                 _ => return expr,
@@ -258,12 +262,12 @@ impl Parser<'_> {
     /// What comes behind a dot: a field or a call.
     fn selection(&mut self, of: Expr) -> Expr {
         let at = self.take();
-        let how = if self.take_if(Kind::Question) { How::Optional } else { How::Value };
+        let how = if self.take_if(TokenKind::Question) { How::Optional } else { How::Value };
         let token = self.token(0);
         let name = match token.kind {
-            Kind::Name => self.letters(token),
-            Kind::Quoted => self.letters(token).trim_matches('`').into(),
-            Kind::True | Kind::False | Kind::Null => {
+            TokenKind::Name => self.letters(token),
+            TokenKind::Quoted => self.letters(token).trim_matches('`').into(),
+            TokenKind::True | TokenKind::False | TokenKind::Null => {
                 self.syntax(&format!("mismatched input {} expecting IDENTIFIER", self.shown()));
                 return of;
             }
@@ -274,7 +278,8 @@ impl Parser<'_> {
             }
         };
         self.take();
-        if how == How::Value && token.kind == Kind::Name && self.kind() == Kind::LeftParen {
+        if how == How::Value && token.kind == TokenKind::Name && self.kind() == TokenKind::LeftParen
+        {
             return self.call(&name, Some(of));
         }
         self.node(at, Node::Select(Box::new(Select { of, field: name.into(), how })))
@@ -284,14 +289,14 @@ impl Parser<'_> {
     fn call(&mut self, name: &str, target: Option<Expr>) -> Expr {
         let at = self.take();
         let mut args = Vec::new();
-        if self.kind() != Kind::RightParen {
-            self.also = &[Kind::RightParen];
+        if self.kind() != TokenKind::RightParen {
+            self.also = &[TokenKind::RightParen];
             args.push(self.expression());
-            while self.take_if(Kind::Comma) {
+            while self.take_if(TokenKind::Comma) {
                 args.push(self.expression());
             }
         }
-        self.expect(Kind::RightParen);
+        self.expect(TokenKind::RightParen);
         if macros::is_one(name, target.is_some(), args.len()) {
             return match macros::expand(at, name, target, args) {
                 Ok(expr) => self.bounded(expr),
@@ -309,20 +314,20 @@ impl Parser<'_> {
     fn primary(&mut self) -> Expr {
         let token = self.token(0);
         match token.kind {
-            Kind::LeftParen => {
+            TokenKind::LeftParen => {
                 self.take();
                 let inner = self.expression();
-                self.expect(Kind::RightParen);
+                self.expect(TokenKind::RightParen);
                 inner
             }
-            Kind::LeftBracket => self.list(),
-            Kind::LeftBrace => self.map(),
-            Kind::Dot | Kind::Name => self.name(),
-            Kind::Minus if matches!(self.token(1).kind, Kind::Int | Kind::Float) => {
+            TokenKind::LeftBracket => self.list(),
+            TokenKind::LeftBrace => self.map(),
+            TokenKind::Dot | TokenKind::Name => self.name(),
+            TokenKind::Minus if matches!(self.token(1).kind, TokenKind::Int | TokenKind::Float) => {
                 self.take();
                 self.literal(token.start, "-")
             }
-            kind if FIRST.contains(&kind) && !matches!(kind, Kind::Minus | Kind::Not) => {
+            kind if FIRST.contains(&kind) && !matches!(kind, TokenKind::Minus | TokenKind::Not) => {
                 self.literal(token.start, "")
             }
             _ => self.nothing(),
@@ -332,11 +337,11 @@ impl Parser<'_> {
     /// There should be an expression here.
     fn nothing(&mut self) -> Expr {
         let at = self.token(0).start;
-        let mut wanted: Vec<Kind> = FIRST.iter().chain(self.also).copied().collect();
+        let mut wanted: Vec<TokenKind> = FIRST.iter().chain(self.also).copied().collect();
         wanted.sort_unstable();
-        let wanted: Vec<&str> = wanted.into_iter().map(Kind::name).collect();
+        let wanted: Vec<&str> = wanted.into_iter().map(TokenKind::name).collect();
         let wanted = wanted.join(", ");
-        let is_followed = FIRST.contains(&self.token(1).kind) && self.kind() != Kind::End;
+        let is_followed = FIRST.contains(&self.token(1).kind) && self.kind() != TokenKind::End;
         let what = if is_followed { "extraneous" } else { "mismatched" };
         self.syntax(&format!("{what} input {} expecting {{{wanted}}}", self.shown()));
         if is_followed {
@@ -352,26 +357,26 @@ impl Parser<'_> {
         let letters = self.source[token.start..token.end].to_vec();
         let text: String = letters.iter().collect();
         let value = match token.kind {
-            Kind::True => Ok(Value::Bool(true)),
-            Kind::False => Ok(Value::Bool(false)),
-            Kind::Int => {
+            TokenKind::True => Ok(Value::Bool(true)),
+            TokenKind::False => Ok(Value::Bool(false)),
+            TokenKind::Int => {
                 let (digits, radix) = radix(&text);
                 let value = i64::from_str_radix(&format!("{sign}{digits}"), radix);
                 value.map(Value::Int).map_err(|_| "invalid int literal")
             }
-            Kind::Uint => {
+            TokenKind::Uint => {
                 let (digits, radix) = radix(&text[..text.len() - 1]);
                 let value = u64::from_str_radix(digits, radix);
                 value.map(Value::Uint).map_err(|_| "invalid uint literal")
             }
-            Kind::Float => match format!("{sign}{text}").parse::<f64>() {
+            TokenKind::Float => match format!("{sign}{text}").parse::<f64>() {
                 Ok(value) if value.is_finite() => Ok(Value::Double(value)),
                 _ => Err("invalid double literal"),
             },
-            Kind::Text => lexer::unquoted(&letters, false)
+            TokenKind::Text => lexer::unquoted(&letters, false)
                 .and_then(|bytes| String::from_utf8(bytes).map_err(|_| "unable to unescape string"))
                 .map(Value::from),
-            Kind::Bytes => lexer::unquoted(&letters[1..], true)
+            TokenKind::Bytes => lexer::unquoted(&letters[1..], true)
                 .map(|bytes| Value::Bytes(bytes.as_slice().into())),
             _ => Ok(Value::Null),
         };
@@ -385,20 +390,20 @@ impl Parser<'_> {
     /// A name, a call of a function, or an object that is made.
     fn name(&mut self) -> Expr {
         let start = self.token(0).start;
-        let dot = if self.take_if(Kind::Dot) { "." } else { "" };
+        let dot = if self.take_if(TokenKind::Dot) { "." } else { "" };
         let token = self.token(0);
-        if token.kind != Kind::Name {
+        if token.kind != TokenKind::Name {
             let text = self.letters(token);
             self.syntax(&format!("no viable alternative at input '.{text}'"));
             return Expr::new(start, Node::Literal(Value::Null));
         }
         let mut names = 1;
-        while self.token(names * 2 - 1).kind == Kind::Dot
-            && self.token(names * 2).kind == Kind::Name
+        while self.token(names * 2 - 1).kind == TokenKind::Dot
+            && self.token(names * 2).kind == TokenKind::Name
         {
             names += 1;
         }
-        if self.token(names * 2 - 1).kind == Kind::LeftBrace {
+        if self.token(names * 2 - 1).kind == TokenKind::LeftBrace {
             let parts: Vec<String> =
                 (0..names).map(|at| self.letters(self.token(at * 2))).collect();
             self.at += names * 2 - 1;
@@ -411,7 +416,7 @@ impl Parser<'_> {
             self.issues.add(start, format!("reserved identifier: {name}"));
         }
         let name = format!("{dot}{name}");
-        if self.kind() == Kind::LeftParen {
+        if self.kind() == TokenKind::LeftParen {
             return self.call(&name, None);
         }
         let node = if is_reserved { Node::Literal(Value::Null) } else { Node::Ident(name.into()) };
@@ -421,10 +426,10 @@ impl Parser<'_> {
     fn object(&mut self, name: Name) -> Expr {
         let at = self.take();
         let mut fields = Vec::new();
-        while self.kind() != Kind::RightBrace {
-            let is_optional = self.take_if(Kind::Question);
+        while self.kind() != TokenKind::RightBrace {
+            let is_optional = self.take_if(TokenKind::Question);
             let token = self.token(0);
-            if !matches!(token.kind, Kind::Name | Kind::Quoted) {
+            if !matches!(token.kind, TokenKind::Name | TokenKind::Quoted) {
                 let wanted = "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}";
                 self.syntax(&format!("mismatched input {} expecting {wanted}", self.shown()));
                 break;
@@ -432,58 +437,58 @@ impl Parser<'_> {
             let name = self.letters(token);
             self.take();
             let at = self.token(0).start;
-            self.expect(Kind::Colon);
+            self.expect(TokenKind::Colon);
             let value = self.expression();
             fields.push(Field { at, name: name.trim_matches('`').into(), value, is_optional });
-            if !self.take_if(Kind::Comma) {
+            if !self.take_if(TokenKind::Comma) {
                 break;
             }
         }
-        self.expect(Kind::RightBrace);
+        self.expect(TokenKind::RightBrace);
         self.node(at, Node::Object(name, fields))
     }
 
     fn list(&mut self) -> Expr {
         let at = self.take();
         let mut items = Vec::new();
-        self.take_if_only_comma(Kind::RightBracket);
-        while self.kind() != Kind::RightBracket {
-            let is_optional = self.take_if(Kind::Question);
+        self.take_if_only_comma(TokenKind::RightBracket);
+        while self.kind() != TokenKind::RightBracket {
+            let is_optional = self.take_if(TokenKind::Question);
             if items.is_empty() && !is_optional {
-                self.also = &[Kind::RightBracket, Kind::Comma, Kind::Question];
+                self.also = &[TokenKind::RightBracket, TokenKind::Comma, TokenKind::Question];
             }
             items.push(Item { value: self.expression(), is_optional });
-            if !self.take_if(Kind::Comma) {
+            if !self.take_if(TokenKind::Comma) {
                 break;
             }
         }
-        self.expect(Kind::RightBracket);
+        self.expect(TokenKind::RightBracket);
         self.node(at, Node::List(items))
     }
 
     fn map(&mut self) -> Expr {
         let at = self.take();
         let mut entries = Vec::new();
-        self.take_if_only_comma(Kind::RightBrace);
-        while self.kind() != Kind::RightBrace {
-            let is_optional = self.take_if(Kind::Question);
+        self.take_if_only_comma(TokenKind::RightBrace);
+        while self.kind() != TokenKind::RightBrace {
+            let is_optional = self.take_if(TokenKind::Question);
             if entries.is_empty() && !is_optional {
-                self.also = &[Kind::RightBrace, Kind::Comma, Kind::Question];
+                self.also = &[TokenKind::RightBrace, TokenKind::Comma, TokenKind::Question];
             }
             let key = self.expression();
-            self.expect(Kind::Colon);
+            self.expect(TokenKind::Colon);
             entries.push(Entry { key, value: self.expression(), is_optional });
-            if !self.take_if(Kind::Comma) {
+            if !self.take_if(TokenKind::Comma) {
                 break;
             }
         }
-        self.expect(Kind::RightBrace);
+        self.expect(TokenKind::RightBrace);
         self.node(at, Node::Map(entries))
     }
 
     /// `[,]` and `{,}` are empty, too.
-    fn take_if_only_comma(&mut self, end: Kind) {
-        if self.kind() == Kind::Comma && self.token(1).kind == end {
+    fn take_if_only_comma(&mut self, end: TokenKind) {
+        if self.kind() == TokenKind::Comma && self.token(1).kind == end {
             self.take();
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Number, Value};
 
 use super::format;
 use super::schema::{Additional, Bound, List, Schema, Type};
-use super::trail::{Errors, Step, Trail};
+use super::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason, go_quoted};
 use crate::kinds::check::{too_long, too_many};
 
@@ -190,7 +190,7 @@ impl Checker<'_> {
         if let Some(inner) = &schema.items {
             let before = Before::of(schema, old);
             for (at, item) in items.iter().enumerate() {
-                let up = self.trail.down(Step::Index(at));
+                let up = self.trail.down(PathSegment::Index(at));
                 let result = self.value(inner, item, before.item(item));
                 self.trail.back_to(up);
                 found.merge(result);
@@ -245,14 +245,14 @@ impl Checker<'_> {
             }
         }
         for name in schema.limits.required.iter().filter(|name| !fields.contains_key(*name)) {
-            let up = self.trail.down(Step::Field(name));
+            let up = self.trail.down(PathSegment::Field(name));
             found.errors.add(FieldError::required(self.field(), ""));
             self.trail.back_to(up);
         }
     }
 
     fn below(&mut self, name: &str, schema: &Schema, value: &Value, old: Option<&Value>) -> Found {
-        let up = self.trail.down(Step::Field(name));
+        let up = self.trail.down(PathSegment::Field(name));
         let found = self.value(schema, value, old.and_then(|old| old.get(name)));
         self.trail.back_to(up);
         found

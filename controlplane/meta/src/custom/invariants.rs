@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::schema::{List, Schema};
-use super::trail::{Errors, Step, Trail};
+use super::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
 use crate::{name, objectmeta};
 
@@ -118,7 +118,8 @@ fn walk(
             for (name, value) in fields {
                 let named = schema.properties.get(name);
                 let Some(inner) = named.or_else(|| schema.field(name)) else { continue };
-                let step = if named.is_some() { Step::Field(name) } else { Step::Key(name) };
+                let step =
+                    if named.is_some() { PathSegment::Field(name) } else { PathSegment::Key(name) };
                 let before = trail.down(step);
                 walk(inner, value, trail, each);
                 trail.back_to(before);
@@ -127,7 +128,7 @@ fn walk(
         Value::Array(items) => {
             let Some(inner) = schema.items.as_deref() else { return };
             for (at, item) in items.iter().enumerate() {
-                let before = trail.down(Step::Index(at));
+                let before = trail.down(PathSegment::Index(at));
                 walk(inner, item, trail, each);
                 trail.back_to(before);
             }

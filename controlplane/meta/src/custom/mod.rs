@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use crate::field::{FieldError, Reason};
 use crate::kind::Strategy;
-use crate::kinds::look::{Change as _, Look as _, bump_generation_if, same};
+use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if, same};
 use crate::kinds::show;
 use crate::objectmeta;
 use conversion::Conversion;

@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::schema::{Additional, Schema};
-use super::trail::{Step, Trail};
+use super::trail::{PathSegment, Trail};
 use crate::codec;
 use crate::schema as table;
 
@@ -50,7 +50,7 @@ impl Pruner {
                     return;
                 }
                 for (at, item) in items.iter_mut().enumerate() {
-                    let before = self.trail.down(Step::Index(at));
+                    let before = self.trail.down(PathSegment::Index(at));
                     self.value(item, schema, keeps);
                     self.trail.back_to(before);
                 }
@@ -75,7 +75,7 @@ impl Pruner {
                 }
                 return true;
             }
-            let before = self.trail.down(Step::Field(name));
+            let before = self.trail.down(PathSegment::Field(name));
             let is_known = match schema.map(|one| (one.properties.get(name), &one.additional)) {
                 Some((Some(inner), _)) => {
                     self.value(value, Some(inner), false);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::schema::{Additional, List, Schema};
-use super::trail::{Errors, Step, Trail};
+use super::trail::{Errors, PathSegment, Trail};
 use crate::cel::{
     CALL_MAX, Environment, Fault, Meter, Program, Refusal, Shape, Type, Value as Cel,
 };
@@ -128,10 +128,10 @@ pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
         }
         if schema.properties.is_empty() {
             let Some(Additional::Of(values)) = &schema.additional else { return None };
-            trail.down(Step::Key(&name));
+            trail.down(PathSegment::Key(&name));
             schema = values;
         } else {
-            trail.down(Step::Field(&name));
+            trail.down(PathSegment::Field(&name));
             schema = schema.properties.get(&name)?;
         }
     }
@@ -297,8 +297,8 @@ impl Run {
             Value::Object(fields) => {
                 for (name, value) in fields {
                     let (inner, step) = match (rules.properties.get(name), &rules.inner) {
-                        (Some(inner), _) => (inner, Step::Field(name)),
-                        (None, Some(inner)) => (&**inner, Step::Key(name)),
+                        (Some(inner), _) => (inner, PathSegment::Field(name)),
+                        (None, Some(inner)) => (&**inner, PathSegment::Key(name)),
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
@@ -338,7 +338,7 @@ impl Run {
         }
         for (at, item) in items.iter().enumerate() {
             let old = mark(item).and_then(|mark| known.get(&mark).copied());
-            let up = self.trail.down(Step::Index(at));
+            let up = self.trail.down(PathSegment::Index(at));
             self.value(inner, item, old, &same.below(item, old))?;
             self.trail.back_to(up);
         }

@@ -15,7 +15,7 @@ const ERRORS_BYTES_MAX: usize = 1 << 20;
 
 /// One step down.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum PathSegment<'a> {
     Field(&'a str),
     Key(&'a str),
     Index(usize),
@@ -35,21 +35,21 @@ impl Trail {
     }
 
     /// Goes one step down; [`Trail::back_to`] with what this returns goes up again.
-    pub(crate) fn down(&mut self, step: Step<'_>) -> usize {
+    pub(crate) fn down(&mut self, step: PathSegment<'_>) -> usize {
         let before = self.0.len();
         match step {
-            Step::Field(name) => {
+            PathSegment::Field(name) => {
                 if before > 0 {
                     self.0.push('.');
                 }
                 self.0.push_str(name);
             }
-            Step::Key(key) => {
+            PathSegment::Key(key) => {
                 self.0.push('[');
                 self.0.push_str(key);
                 self.0.push(']');
             }
-            Step::Index(index) => {
+            PathSegment::Index(index) => {
                 write!(self.0, "[{index}]").expect("writing to a String cannot fail");
             }
         }

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::{check, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::cron;
 use super::job;
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::pod::defaults;
 use super::show;
 use crate::field::FieldError;

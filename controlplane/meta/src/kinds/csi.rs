@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{Change, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::deployment::{amount, percent};
 use super::golang;
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};

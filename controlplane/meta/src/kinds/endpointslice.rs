@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{Change, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::table::{AGE, NAME, text};
 use super::{check, show};
 use crate::field::FieldError;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::golang;
 use super::jobpolicy;
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::pod::{self, defaults};
 use super::show;
 use crate::field::FieldError;

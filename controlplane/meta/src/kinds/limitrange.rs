@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::check;
-use super::look::{Change, Look, Repeats};
+use super::look::{EditFields, Look, Repeats};
 use super::pod::resources::amount;
 use super::show;
 use crate::field::FieldError;

@@ -74,7 +74,7 @@ impl Look for Value {
 }
 
 /// Changing fields.
-pub(crate) trait Change {
+pub(crate) trait EditFields {
     /// Sets the field unless it is there already.
     fn default_to(&mut self, key: &str, value: impl Into<Value>);
     /// Sets the field if it is absent or the empty string, Go's zero of a string.
@@ -93,7 +93,7 @@ pub(crate) trait Change {
     fn copy_field(&mut self, key: &str, other: &Value);
 }
 
-impl Change for Value {
+impl EditFields for Value {
     fn default_to(&mut self, key: &str, value: impl Into<Value>) {
         if !self.has(key) {
             self.put(key, value);

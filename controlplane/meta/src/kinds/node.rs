@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{Change, Look, Repeats, same};
+use super::look::{EditFields, Look, Repeats, same};
 use super::show::{self, NONE, UNKNOWN, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;

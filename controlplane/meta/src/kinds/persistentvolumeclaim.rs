@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::golang;
-use super::look::{Change, Look, same};
+use super::look::{EditFields, Look, same};
 use super::pod::resources::amount;
 use super::show;
 use crate::field::FieldError;

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::pod::{self, defaults};
 use super::show;
 use crate::field::FieldError;

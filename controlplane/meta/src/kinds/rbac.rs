@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::check;
 use super::golang;
-use super::look::{Change, Look, same};
+use super::look::{EditFields, Look, same};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;

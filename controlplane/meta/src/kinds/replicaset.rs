@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::pod::resource_check;
 use super::show;
 use crate::field::FieldError;

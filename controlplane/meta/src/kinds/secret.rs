@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::check;
 use super::configmap::{DATA_BYTES_MAX, decoded_length, frozen};
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;

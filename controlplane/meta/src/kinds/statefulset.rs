@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::golang;
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::persistentvolumeclaim::claim_spec;
 use super::pod::{defaults, warning};
 use super::show;

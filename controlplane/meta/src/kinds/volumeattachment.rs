@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::persistentvolume::inline_spec;
 use super::pod::volume_check::driver_name;
 use super::show;

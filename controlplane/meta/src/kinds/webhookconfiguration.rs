@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::admission_expression::match_conditions;
-use super::look::{Change, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
 use super::{admission_rule, check, client_config, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;

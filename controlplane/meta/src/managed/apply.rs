@@ -9,7 +9,7 @@ use super::compare::{compare, equal, field_set};
 use super::entries::{self, Entry, Manager};
 use super::merge::{check, merge, remove};
 use super::place::Place;
-use super::set::{Set, Step, shown};
+use super::set::{PathElement, Set, shown};
 use super::{Rules, Write, record, stripped};
 use crate::codec::{self, yaml};
 use crate::objectmeta;
@@ -109,7 +109,7 @@ fn empty(rules: Rules<'_>) -> Value {
 }
 
 enum Failure {
-    Conflicts(Vec<(Manager, Vec<Step>)>),
+    Conflicts(Vec<(Manager, Vec<PathElement>)>),
     Other(ApplyError),
 }
 
@@ -253,7 +253,7 @@ fn pruned(place: Place<'_>, merged: Value, entries: &[Entry], last: &Set) -> Val
     without(&merged_set.difference(&kept).intersection(&last))
 }
 
-fn conflict_error(mut conflicts: Vec<(Manager, Vec<Step>)>) -> ApplyError {
+fn conflict_error(mut conflicts: Vec<(Manager, Vec<PathElement>)>) -> ApplyError {
     conflicts.sort_by_cached_key(|(manager, path)| {
         // Appliers come before updaters of the same name.
         let Manager { name, applied, version, subresource } = manager.clone();

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::place::{Atom, List, Place, item_step};
-use super::set::{Set, Step};
+use super::set::{PathElement, Set};
 
 /// The difference between two objects.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,7 +39,7 @@ impl Comparison {
 
 struct Walker {
     out: Comparison,
-    path: Vec<Step>,
+    path: Vec<PathElement>,
 }
 
 /// A list or map that holds nothing, or is not there.
@@ -116,7 +116,7 @@ impl Walker {
         true
     }
 
-    fn at(&mut self, step: Step, inner: impl FnOnce(&mut Self)) {
+    fn at(&mut self, step: PathElement, inner: impl FnOnce(&mut Self)) {
         self.path.push(step);
         inner(self);
         self.path.pop();
@@ -188,8 +188,8 @@ fn grouped<'v>(
     holder: Place<'_>,
     item: Place<'_>,
     value: Option<&'v Value>,
-) -> BTreeMap<Step, Vec<&'v Value>> {
-    let mut out: BTreeMap<Step, Vec<&Value>> = BTreeMap::new();
+) -> BTreeMap<PathElement, Vec<&'v Value>> {
+    let mut out: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for one in value.and_then(Value::as_array).into_iter().flatten() {
         if let Ok(step) = item_step(list, holder, item, one) {
             out.entry(step).or_default().push(one);
@@ -219,7 +219,7 @@ pub(super) fn field_set(place: Place<'_>, value: &Value) -> Set {
     out
 }
 
-fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<Step>, out: &mut Set) {
+fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: &mut Set) {
     match place.atom(Some(value)) {
         Atom::Scalar | Atom::List(List::Atomic, _) | Atom::Map { atomic: true, .. } => {
             out.insert(path);

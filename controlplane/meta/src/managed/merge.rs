@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::place::{Atom, List, Place, item_step};
-use super::set::{Set, Step};
+use super::set::{PathElement, Set};
 
 /// The object with the configuration's values, or why a list cannot be merged.
 pub(super) fn merge(place: Place<'_>, live: &Value, config: &Value) -> Result<Value, String> {
@@ -55,7 +55,7 @@ fn merged(
     }
 }
 
-type Indexed<'v> = Vec<(Step, &'v Value)>;
+type Indexed<'v> = Vec<(PathElement, &'v Value)>;
 
 fn indexed<'v>(
     list: List,
@@ -84,17 +84,17 @@ fn merge_items(
     let left = indexed(list, holder, item, live)?;
     let right = indexed(list, holder, item, config)?;
     // An item that the live list holds more than once is not merged with the new one.
-    let mut live_values: BTreeMap<&Step, Option<&Value>> = BTreeMap::new();
+    let mut live_values: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (step, value) in &left {
         live_values.entry(step).and_modify(|one| *one = None).or_insert(Some(value));
     }
-    let live_value = |step: &Step| live_values.get(step).copied().flatten();
-    let right_steps: BTreeSet<&Step> = right.iter().map(|(step, _)| step).collect();
-    let in_right = |step: &Step| right_steps.contains(step);
+    let live_value = |step: &PathElement| live_values.get(step).copied().flatten();
+    let right_steps: BTreeSet<&PathElement> = right.iter().map(|(step, _)| step).collect();
+    let in_right = |step: &PathElement| right_steps.contains(step);
     let mut shared =
         right.iter().map(|(step, _)| step).filter(|step| live_values.contains_key(step));
     let mut next_shared = shared.next();
-    let mut done: BTreeSet<&Step> = BTreeSet::new();
+    let mut done: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::new();
     let (mut l, mut r) = (0, 0);
     while l < left.len() || r < right.len() {
@@ -200,8 +200,13 @@ pub(super) fn check(place: Place<'_>, value: &Value) -> Result<(), String> {
     }
 }
 
-fn check_at(place: Place<'_>, value: &Value, path: &mut Vec<Step>, errors: &mut Vec<String>) {
-    let wrong = |path: &[Step], what: &str| {
+fn check_at(
+    place: Place<'_>,
+    value: &Value,
+    path: &mut Vec<PathElement>,
+    errors: &mut Vec<String>,
+) {
+    let wrong = |path: &[PathElement], what: &str| {
         let path = super::set::shown(path);
         if path.is_empty() { what.to_owned() } else { format!("{path}: {what}") }
     };
@@ -217,7 +222,7 @@ fn check_at(place: Place<'_>, value: &Value, path: &mut Vec<Step>, errors: &mut 
             }
         }
         (Atom::List(list, item), Value::Array(items)) => {
-            let mut seen: BTreeSet<Step> = BTreeSet::new();
+            let mut seen: BTreeSet<PathElement> = BTreeSet::new();
             for (at, one) in items.iter().enumerate() {
                 let step = match list {
                     List::Atomic => format!("i:{at}"),

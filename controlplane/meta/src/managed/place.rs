@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::set::Step;
+use super::set::PathElement;
 use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 /// A place in the schema.
@@ -227,7 +227,7 @@ pub(super) fn item_step(
     holder: Place<'_>,
     item: Place<'_>,
     value: &Value,
-) -> Result<Step, String> {
+) -> Result<PathElement, String> {
     let keys = match list {
         List::Atomic => return Err("invalid indexing of non-associative list".into()),
         List::Set => return set_step(value),
@@ -264,7 +264,7 @@ pub(super) fn item_step(
     Ok(format!("k:{{{}}}", parts.join(",")))
 }
 
-fn set_step(value: &Value) -> Result<Step, String> {
+fn set_step(value: &Value) -> Result<PathElement, String> {
     match value {
         Value::Object(_) => {
             Err("associative list without keys has an element that's a map type".into())

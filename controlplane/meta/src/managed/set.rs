@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 /// A step of a path as `fieldsV1` writes it: `f:name`, `k:{"name":"c"}`, `v:"x"` or `i:0`.
-pub(super) type Step = String;
+pub(super) type PathElement = String;
 
 /// A set of paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Set {
-    entries: BTreeMap<Step, Entry>,
+    entries: BTreeMap<PathElement, Entry>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ struct Entry {
 
 impl Set {
     /// Adds a path; the empty path is nothing.
-    pub(super) fn insert(&mut self, path: &[Step]) {
+    pub(super) fn insert(&mut self, path: &[PathElement]) {
         let Some((first, rest)) = path.split_first() else { return };
         let entry = self.entries.entry(first.clone()).or_default();
         if rest.is_empty() {
@@ -38,7 +38,7 @@ impl Set {
         self.entries.values().all(|one| !one.member && one.below.is_empty())
     }
 
-    pub(super) fn has(&self, path: &[Step]) -> bool {
+    pub(super) fn has(&self, path: &[PathElement]) -> bool {
         match path.split_first() {
             None => false,
             Some((first, rest)) => self
@@ -119,13 +119,13 @@ impl Set {
     }
 
     /// All paths: first those of this level, then those below.
-    pub(super) fn paths(&self) -> Vec<Vec<Step>> {
+    pub(super) fn paths(&self) -> Vec<Vec<PathElement>> {
         let mut out = Vec::new();
         self.collect(&mut Vec::new(), &mut out);
         out
     }
 
-    fn collect(&self, path: &mut Vec<Step>, out: &mut Vec<Vec<Step>>) {
+    fn collect(&self, path: &mut Vec<PathElement>, out: &mut Vec<Vec<PathElement>>) {
         for (step, _) in self.entries.iter().filter(|(_, one)| one.member) {
             out.push(path.iter().chain([step]).cloned().collect());
         }
@@ -186,7 +186,7 @@ impl Set {
 }
 
 /// A path as error texts show it: `.spec.containers[name="c"].image`.
-pub(super) fn shown(path: &[Step]) -> String {
+pub(super) fn shown(path: &[PathElement]) -> String {
     path.iter().map(|step| shown_step(step)).collect()
 }
 

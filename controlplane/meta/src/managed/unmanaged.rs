@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::Rules;
 use super::merge::{check, merge};
 use super::place::{Atom, List, Place};
-use super::set::{Step, shown};
+use super::set::{PathElement, shown};
 
 /// The object with the fields.
 pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<Value, String> {
@@ -26,7 +26,7 @@ pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<
 }
 
 /// The places of all that is merged as a unit.
-fn units(place: Place<'_>, value: &Value, path: &mut Vec<Step>, found: &mut Vec<String>) {
+fn units(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
     match (place.atom(Some(value)), value) {
         (Atom::List(list, item), Value::Array(items)) => {
             if matches!(list, List::Atomic) {

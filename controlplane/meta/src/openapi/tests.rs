@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kind::KINDS;
+use crate::catalogue::KINDS;
 
 fn served(group: &str, version: &str) -> Vec<Served> {
     let of_group = KINDS.iter().filter(|one| one.group == group && one.version == version);

@@ -22,7 +22,7 @@ pub const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// The kinds of patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum PatchFormat {
     /// `application/json-patch+json`
     Json,
     /// `application/merge-patch+json`
@@ -72,22 +72,22 @@ pub struct Patched {
 
 /// Applies a patch to an object in normal form. `lenient` is for `fieldValidation=Ignore`.
 pub fn apply(
-    kind: Kind,
+    kind: PatchFormat,
     object: Value,
     patch: &[u8],
     target: &'static Type,
     lenient: bool,
 ) -> Result<Patched, PatchError> {
     match kind {
-        Kind::Json => json_patch::apply(object, patch, lenient),
-        Kind::Merge => merge::apply(object, patch, lenient),
-        Kind::Strategic => strategic::apply(object, patch, target),
+        PatchFormat::Json => json_patch::apply(object, patch, lenient),
+        PatchFormat::Merge => merge::apply(object, patch, lenient),
+        PatchFormat::Strategic => strategic::apply(object, patch, target),
     }
 }
 
 /// Applies a patch to an object and brings what comes out to the normal form of its type.
 pub fn applied(
-    kind: Kind,
+    kind: PatchFormat,
     object: &Value,
     patch: &[u8],
     target: &'static Type,

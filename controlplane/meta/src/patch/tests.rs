@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::schema;
 
-fn patched(kind: Kind, object: Value, patch: Value) -> Result<Value, PatchError> {
+fn patched(kind: PatchFormat, object: Value, patch: Value) -> Result<Value, PatchError> {
     let target = schema::type_of_kind("apps", "v1", "Deployment").unwrap();
     apply(kind, object, patch.to_string().as_bytes(), target, false).map(|done| done.object)
 }
@@ -24,7 +24,7 @@ fn strategic_patches_as_recorded() {
     let patch = with_containers(
         json!([{"name": "c", "env": [{"name": "A", "value": "1"}]}, {"name": "d", "image": "busybox"}]),
     );
-    let one = patched(Kind::Strategic, start, patch).unwrap();
+    let one = patched(PatchFormat::Strategic, start, patch).unwrap();
     assert_eq!(
         one,
         deployment(
@@ -33,32 +33,32 @@ fn strategic_patches_as_recorded() {
     );
 
     let patch = with_containers(json!([{"name": "c", "env": [{"name": "B", "value": "2"}]}]));
-    let two = patched(Kind::Strategic, one, patch).unwrap();
+    let two = patched(PatchFormat::Strategic, one, patch).unwrap();
     let env = json!([{"name": "B", "value": "2"}, {"name": "A", "value": "1"}]);
     assert_eq!(two["spec"]["template"]["spec"]["containers"][0]["env"], env);
 
     let patch = with_containers(json!([{"name": "d", "$patch": "delete"}]));
-    let three = patched(Kind::Strategic, two, patch).unwrap();
+    let three = patched(PatchFormat::Strategic, two, patch).unwrap();
     assert_eq!(three["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
 
     let patch = with_containers(
         json!([{"name": "c", "$setElementOrder/env": [{"name": "B"}, {"name": "A"}], "env": [{"name": "A", "value": "9"}]}]),
     );
-    let four = patched(Kind::Strategic, three, patch).unwrap();
+    let four = patched(PatchFormat::Strategic, three, patch).unwrap();
     let env = json!([{"name": "B", "value": "2"}, {"name": "A", "value": "9"}]);
     assert_eq!(four["spec"]["template"]["spec"]["containers"][0]["env"], env);
 
     let patch = json!({"spec": {"strategy": {"$retainKeys": ["type"], "type": "Recreate"}}});
-    let five = patched(Kind::Strategic, four, patch).unwrap();
+    let five = patched(PatchFormat::Strategic, four, patch).unwrap();
     assert_eq!(five["spec"]["strategy"], json!({"type": "Recreate"}));
 
     let patch = json!({"metadata": {"labels": {"$patch": "replace", "only": "this"}}});
-    let six = patched(Kind::Strategic, five, patch).unwrap();
+    let six = patched(PatchFormat::Strategic, five, patch).unwrap();
     assert_eq!(six["metadata"]["labels"], json!({"only": "this"}));
 
     let patch = json!({"spec": {"$patch": "explode"}});
     assert_eq!(
-        patched(Kind::Strategic, six, patch).unwrap_err(),
+        patched(PatchFormat::Strategic, six, patch).unwrap_err(),
         PatchError::Internal("unknown patch type: explode in map: map[$patch:explode]".into())
     );
 }
@@ -67,14 +67,14 @@ fn strategic_patches_as_recorded() {
 fn lists_of_plain_values_are_merged_and_cut() {
     let start = json!({"metadata": {"finalizers": ["a/x", "a/y"]}});
     let patch = json!({"metadata": {"finalizers": ["a/z", "a/x"]}});
-    let merged = patched(Kind::Strategic, start, patch).unwrap();
+    let merged = patched(PatchFormat::Strategic, start, patch).unwrap();
     assert_eq!(merged["metadata"]["finalizers"], json!(["a/z", "a/x", "a/y"]));
     let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a/x"]}});
-    let cut = patched(Kind::Strategic, merged, patch).unwrap();
+    let cut = patched(PatchFormat::Strategic, merged, patch).unwrap();
     assert_eq!(cut["metadata"]["finalizers"], json!(["a/z", "a/y"]));
     let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a/x"]}});
     assert_eq!(
-        patched(Kind::Strategic, json!({"metadata": {}}), patch).unwrap(),
+        patched(PatchFormat::Strategic, json!({"metadata": {}}), patch).unwrap(),
         json!({"metadata": {}})
     );
 }
@@ -82,7 +82,7 @@ fn lists_of_plain_values_are_merged_and_cut() {
 #[test]
 fn new_parts_come_without_nulls_and_directives() {
     let patch = json!({"spec": {"template": {"spec": {"nodeName": null, "volumes": [{"name": "v", "emptyDir": {}, "secret": null}, {"name": "w", "$patch": "delete"}]}}}});
-    let merged = patched(Kind::Strategic, json!({}), patch).unwrap();
+    let merged = patched(PatchFormat::Strategic, json!({}), patch).unwrap();
     assert_eq!(
         merged,
         json!({"spec": {"template": {"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}}}})
@@ -110,11 +110,11 @@ fn strategic_patches_that_are_refused() {
             ),
         ),
     ] {
-        assert_eq!(patched(Kind::Strategic, start(), patch).unwrap_err(), error);
+        assert_eq!(patched(PatchFormat::Strategic, start(), patch).unwrap_err(), error);
     }
     let target = schema::type_of_kind("apps", "v1", "Deployment").unwrap();
     assert_eq!(
-        apply(Kind::Strategic, start(), b"[]", target, false).unwrap_err().to_string(),
+        apply(PatchFormat::Strategic, start(), b"[]", target, false).unwrap_err().to_string(),
         "json: cannot unmarshal array into Go value of type map[string]interface {}"
     );
 }
@@ -129,7 +129,7 @@ fn long_lists_are_merged_in_good_time() {
         list(5_000).as_array().unwrap().iter().map(|one| json!({"name": one["name"]})).collect();
     let patch =
         with_containers(json!([{"name": "c", "env": list(5_000), "$setElementOrder/env": order}]));
-    let merged = patched(Kind::Strategic, start, patch).unwrap();
+    let merged = patched(PatchFormat::Strategic, start, patch).unwrap();
     let env = &merged["spec"]["template"]["spec"]["containers"][0]["env"];
     assert_eq!(env.as_array().unwrap().len(), 15_000);
 }
@@ -156,10 +156,10 @@ fn json_patches() {
             json!([0, 1, 2, 3, 4]),
         ),
     ] {
-        assert_eq!(patched(Kind::Json, start.clone(), patch).unwrap()["data"], expected);
+        assert_eq!(patched(PatchFormat::Json, start.clone(), patch).unwrap()["data"], expected);
     }
     let untrue = json!([{"op": "test", "path": "/data/m", "value": "no"}]);
-    assert_eq!(patched(Kind::Json, start.clone(), untrue).unwrap_err(), PatchError::Untrue);
+    assert_eq!(patched(PatchFormat::Json, start.clone(), untrue).unwrap_err(), PatchError::Untrue);
     for patch in [
         json!([{"op": "remove", "path": "/data/none"}]),
         json!([{"op": "replace", "path": "/data/none", "value": 1}]),
@@ -169,12 +169,12 @@ fn json_patches() {
         json!([{"op": "remove", "path": "/list/9"}]),
     ] {
         assert_eq!(
-            patched(Kind::Json, start.clone(), patch).unwrap_err(),
+            patched(PatchFormat::Json, start.clone(), patch).unwrap_err(),
             PatchError::Unprocessable
         );
     }
     assert_eq!(
-        patched(Kind::Json, start.clone(), json!({"op": "remove"})).unwrap_err().to_string(),
+        patched(PatchFormat::Json, start.clone(), json!({"op": "remove"})).unwrap_err().to_string(),
         "error decoding patch: json: cannot unmarshal object into Go value of type []handlers.jsonPatchOp"
     );
 }
@@ -183,7 +183,7 @@ fn json_patches() {
 fn json_patches_are_bounded() {
     let many = vec![json!({"op": "test", "path": "/x", "value": 1}); OPERATIONS_MAX + 1];
     assert_eq!(
-        patched(Kind::Json, json!({"x": 1}), many.into()).unwrap_err(),
+        patched(PatchFormat::Json, json!({"x": 1}), many.into()).unwrap_err(),
         PatchError::TooLarge(
             "The allowed maximum operations in a JSON patch is 10000, got 10001".into()
         )
@@ -191,7 +191,8 @@ fn json_patches_are_bounded() {
     let double = json!({"op": "copy", "from": "/x", "path": "/x/y"});
     let bomb = vec![double; 1000];
     assert_eq!(
-        patched(Kind::Json, json!({"x": {"text": "t".repeat(1000)}}), bomb.into()).unwrap_err(),
+        patched(PatchFormat::Json, json!({"x": {"text": "t".repeat(1000)}}), bomb.into())
+            .unwrap_err(),
         PatchError::Unprocessable
     );
 }
@@ -205,7 +206,7 @@ fn moves_do_not_nest_without_end() {
         operations.push(json!({"op": "move", "from": "/b", "path": "/a/x"}));
     }
     assert_eq!(
-        patched(Kind::Json, json!({}), operations.into()).unwrap_err(),
+        patched(PatchFormat::Json, json!({}), operations.into()).unwrap_err(),
         PatchError::Unprocessable
     );
 }
@@ -215,7 +216,7 @@ fn merge_patches() {
     let start = json!({"data": {"k": "v"}, "list": [1]});
     let patch = json!({"data": {"m": "1", "k": null}, "list": [2], "new": {"a": null, "b": 1}});
     assert_eq!(
-        patched(Kind::Merge, start, patch).unwrap(),
+        patched(PatchFormat::Merge, start, patch).unwrap(),
         json!({"data": {"m": "1"}, "list": [2], "new": {"b": 1}})
     );
 }
@@ -225,7 +226,7 @@ fn a_patched_object_is_checked() {
     let target = schema::type_of_kind("", "v1", "ConfigMap").unwrap();
     let patch = br#"{"data":{"k":5},"zz":1}"#;
     let object = json!({"metadata": {}});
-    let refused = applied(Kind::Merge, &object, patch, target, false).unwrap_err();
+    let refused = applied(PatchFormat::Merge, &object, patch, target, false).unwrap_err();
     let PatchError::Invalid { value, why } = refused else { panic!() };
     assert_eq!(value, r#"{"data":{"k":5},"metadata":{},"zz":1}"#);
     assert_eq!(
@@ -233,7 +234,7 @@ fn a_patched_object_is_checked() {
         "json: cannot unmarshal number into Go struct field ConfigMap.data of type string"
     );
     let patch = br#"{"data":{"k":"1","k":"2"},"zz":1}"#;
-    let decoded = applied(Kind::Merge, &object, patch, target, false).unwrap();
+    let decoded = applied(PatchFormat::Merge, &object, patch, target, false).unwrap();
     assert_eq!(decoded.strict, ["duplicate field \"data.k\"", "unknown field \"zz\""]);
     assert!(refuse_strict(&decoded).is_err());
 }

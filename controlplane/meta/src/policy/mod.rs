@@ -16,7 +16,7 @@ mod validating;
 pub use conditions::Conditions;
 pub use evaluation::Subject;
 pub(crate) use mutating::wanted;
-pub use mutating::{Change, MutatingPolicy};
+pub use mutating::{MutatingPolicy, PolicyPatch};
 pub(crate) use sight::{Sight, Wrong, add_variable, compile, simple};
 pub use typecheck::{Warning, type_warnings};
 pub use validating::{Refusal, ValidatingPolicy, Verdict};

@@ -28,7 +28,7 @@ struct Mutation {
 
 /// A change that a policy wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum PolicyPatch {
     /// A JSON patch.
     Patch(Json),
     /// Fields to be merged into the object.
@@ -72,7 +72,7 @@ impl MutatingPolicy {
     }
 
     /// The change that one of the mutations wants, by its place.
-    pub fn change(&self, index: usize, subject: &Subject<'_>) -> Result<Change, String> {
+    pub fn change(&self, index: usize, subject: &Subject<'_>) -> Result<PolicyPatch, String> {
         let Some(Mutation { is_patch, expression }) = self.mutations.get(index) else {
             return Err("there is no such mutation".into());
         };
@@ -86,6 +86,6 @@ impl MutatingPolicy {
             return Err(format!("type mismatch: {why}"));
         }
         let json = value.to_json().ok_or("the expression evaluated to a type that has no JSON")?;
-        Ok(if *is_patch { Change::Patch(json) } else { Change::Apply(json) })
+        Ok(if *is_patch { PolicyPatch::Patch(json) } else { PolicyPatch::Apply(json) })
     }
 }

@@ -157,17 +157,17 @@ fn policies_say_what_to_change() {
     };
     assert_eq!(
         apply("Object{metadata: Object.metadata{labels: {'by': variables.who}}}"),
-        Ok(Change::Apply(json!({"metadata": {"labels": {"by": "ada"}}})))
+        Ok(PolicyPatch::Apply(json!({"metadata": {"labels": {"by": "ada"}}})))
     );
     assert_eq!(
         apply("Object{?spec: has(object.nothing) ? optional.of(Object.spec{}) : optional.none()}"),
-        Ok(Change::Apply(json!({})))
+        Ok(PolicyPatch::Apply(json!({})))
     );
     assert_eq!(
         patch(
             "[JSONPatch{op: 'replace', path: '/spec/replicas', value: object.spec.replicas + 1}]"
         ),
-        Ok(Change::Patch(json!([{"op": "replace", "path": "/spec/replicas", "value": 8}])))
+        Ok(PolicyPatch::Patch(json!([{"op": "replace", "path": "/spec/replicas", "value": 8}])))
     );
     assert_eq!(
         apply("Object{spec: Object.metadata{}}"),

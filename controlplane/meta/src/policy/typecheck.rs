@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use super::sight::{self, Sight, add_variable, simple};
+use crate::catalogue;
 use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
-use crate::kind;
 use crate::kinds::look::Look as _;
 use crate::schema::type_of_kind;
 
@@ -108,7 +108,7 @@ fn places(spec: &Json, definitions: &[Json]) -> BTreeSet<Place> {
 }
 
 fn kind_of(group: &str, version: &str, plural: &str, definitions: &[Json]) -> Option<String> {
-    if let Some(kind) = kind::lookup(group, version, plural) {
+    if let Some(kind) = catalogue::lookup(group, version, plural) {
         return Some(kind.kind.to_owned());
     }
     let names = |one: &Json| one.get_or_null("spec").get_or_null("names").clone();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::ensure;
-use kijabi_meta::kind::KINDS;
+use kijabi_meta::catalogue::KINDS;
 
 const ROOT: &str = "/registry/";
 const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";

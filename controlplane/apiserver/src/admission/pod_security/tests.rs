@@ -1,11 +1,11 @@
 //! The two levels in Kubernetes' words, and what comes of them.
 
-use kijabi_meta::kind;
+use kijabi_meta::catalogue;
 use serde_json::json;
 
 use super::policy::Version;
 use super::*;
-use crate::admission::fixture::Fixture;
+use crate::objects::fixture::Fixture;
 use crate::user::User;
 
 fn said(level: Level, minor: u32, pod: &Value) -> String {
@@ -139,7 +139,7 @@ impl Namespace {
     ) -> (Option<String>, Vec<String>) {
         let user = User::default();
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
-        let kind = kind::lookup(group, "v1", plural).unwrap();
+        let kind = catalogue::lookup(group, "v1", plural).unwrap();
         let (namespace, name) = if plural == "namespaces" { ("", "g") } else { ("g", "x") };
         let attributes =
             Attributes { namespace, name, old, ..Attributes::new(&user, operation, kind) };

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::managed::{Rules, merge_fields};
 use kijabi_meta::patch::PatchError;
-use kijabi_meta::policy::{Change, MutatingPolicy};
+use kijabi_meta::policy::{MutatingPolicy, PolicyPatch};
 use kijabi_meta::{cel, codec};
 use serde_json::Value;
 
@@ -165,17 +165,17 @@ fn changed(
     kind: &Kind,
     subresource: &str,
     object: &Value,
-    change: Change,
+    change: PolicyPatch,
 ) -> Result<Option<Value>, String> {
     match change {
-        Change::Patch(patch) => {
+        PolicyPatch::Patch(patch) => {
             match patched(kind, subresource, object, patch.to_string().as_bytes()) {
                 // A patch may test whether it is for the object.
                 Err(PatchError::Untrue) => Ok(None),
                 after => after.map(Some).map_err(|error| format!("JSON Patch: {error}")),
             }
         }
-        Change::Apply(fields) => {
+        PolicyPatch::Apply(fields) => {
             let after = merged(kind, subresource, object, &fields);
             after.map(Some).map_err(|why| format!("error applying patch: {why}"))
         }

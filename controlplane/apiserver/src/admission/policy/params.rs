@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::view::ParamKind;
 use crate::admission::webhook::GROUP;
-use crate::admission::{Attributes, ObjectAt, Objects, Plugin};
+use crate::admission::{Attributes, Plugin};
 use crate::authz::Authorizer;
 use crate::handler::access_question;
+use crate::objects::{ObjectAt, Objects};
 use crate::status::ApiError;
 use crate::user::{MASTERS, User};
 

@@ -324,7 +324,7 @@ pub(super) fn patched(
     body: &[u8],
 ) -> Result<Value, PatchError> {
     let target = type_of(kind, subresource);
-    let decoded = patch::applied(patch::Kind::Json, object, body, target, true)?;
+    let decoded = patch::applied(patch::PatchFormat::Json, object, body, target, true)?;
     Ok(tidied(kind, subresource, object, decoded.object))
 }
 

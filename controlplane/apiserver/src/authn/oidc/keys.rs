@@ -14,7 +14,7 @@ use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPubli
 use serde_json::{Value, json};
 
 use super::file::Issuer;
-use crate::admission::Objects;
+use crate::objects::Objects;
 use crate::outbound::Destination;
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use serde_json::Value;
 use self::claims::Mapping;
 use self::file::{Issuer, Jwt};
 use self::keys::Keys;
-use crate::admission::Objects;
+use crate::objects::Objects;
 use crate::user::User;
 
 /// No token is longer.

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::*;
-use crate::admission::fixture::Fixture;
 use crate::authn::jwt::TokenKeys;
 use crate::configuration;
+use crate::objects::fixture::Fixture;
 use crate::testing::openssl;
 
 /// An authenticator by its configuration, and what signs tokens for it.

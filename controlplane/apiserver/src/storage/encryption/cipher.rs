@@ -18,7 +18,7 @@ const FITS: &str = "the lengths were checked and an object is not that large";
 
 /// Which cipher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum CipherKind {
     /// AES-CBC, which does not notice changes of what is stored.
     Cbc,
     /// AES-GCM, bound to the object's key in the store.
@@ -76,15 +76,21 @@ fn random(bytes: usize) -> Vec<u8> {
 
 impl Cipher {
     /// A key whose length fits the cipher: 16, 24 or 32 bytes for AES, 32 for the other.
-    pub(super) fn new(kind: Kind, key: &[u8]) -> Self {
+    pub(super) fn new(kind: CipherKind, key: &[u8]) -> Self {
         let cipher: Box<dyn Detached> = match (kind, key.len()) {
-            (Kind::Cbc, _) => return Self::Plain(key.to_vec()),
-            (Kind::Gcm, 16) => Box::new(AesGcm::<Aes128, U12>::new(GenericArray::from_slice(key))),
-            (Kind::Gcm, 24) => Box::new(AesGcm::<Aes192, U12>::new(GenericArray::from_slice(key))),
-            (Kind::Gcm, _) => Box::new(AesGcm::<Aes256, U12>::new(GenericArray::from_slice(key))),
-            (Kind::Box, _) => Box::new(XSalsa20Poly1305::new(GenericArray::from_slice(key))),
+            (CipherKind::Cbc, _) => return Self::Plain(key.to_vec()),
+            (CipherKind::Gcm, 16) => {
+                Box::new(AesGcm::<Aes128, U12>::new(GenericArray::from_slice(key)))
+            }
+            (CipherKind::Gcm, 24) => {
+                Box::new(AesGcm::<Aes192, U12>::new(GenericArray::from_slice(key)))
+            }
+            (CipherKind::Gcm, _) => {
+                Box::new(AesGcm::<Aes256, U12>::new(GenericArray::from_slice(key)))
+            }
+            (CipherKind::Box, _) => Box::new(XSalsa20Poly1305::new(GenericArray::from_slice(key))),
         };
-        let is_box = kind == Kind::Box;
+        let is_box = kind == CipherKind::Box;
         let nonce_bytes = if is_box { 24 } else { 12 };
         Self::Sealed { cipher, nonce_bytes, is_bound: !is_box, tag_is_first: is_box }
     }

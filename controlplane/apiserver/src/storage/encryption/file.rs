@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::SignedDuration;
 use serde::Deserialize;
 
-use super::cipher::{Cipher, Kind};
+use super::cipher::{Cipher, CipherKind};
 use super::kms::Plugin;
 use super::{Key as Means, Provider, Rule};
 
@@ -127,9 +127,9 @@ impl Providers {
         plugins: &mut BTreeSet<String>,
     ) -> Result<Vec<Provider>, String> {
         let keys = [
-            (self.aescbc, "aescbc", Kind::Cbc, &[16, 24, 32][..]),
-            (self.aesgcm, "aesgcm", Kind::Gcm, &[16, 24, 32]),
-            (self.secretbox, "secretbox", Kind::Box, &[32]),
+            (self.aescbc, "aescbc", CipherKind::Cbc, &[16, 24, 32][..]),
+            (self.aesgcm, "aesgcm", CipherKind::Gcm, &[16, 24, 32]),
+            (self.secretbox, "secretbox", CipherKind::Box, &[32]),
         ];
         let given = keys
             .into_iter()

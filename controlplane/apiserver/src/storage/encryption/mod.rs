@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_base::tasks::Shutdown;
-use kijabi_meta::kind::KINDS;
+use kijabi_meta::catalogue::KINDS;
 use parking_lot::RwLock;
 
 use self::cipher::Cipher;

@@ -9,7 +9,7 @@ mod mutations;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;

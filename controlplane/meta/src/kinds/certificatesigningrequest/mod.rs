@@ -9,7 +9,7 @@ mod check;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::{check as common, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;

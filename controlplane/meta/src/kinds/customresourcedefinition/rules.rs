@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cel::Shape;
 use crate::custom::rules::{Compiled, Rule, field_path};
 use crate::custom::schema::{Additional, List, Schema};
-use crate::custom::trail::{Errors, Step, Trail};
+use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason};
 use crate::kinds::look::Look as _;
 
@@ -30,10 +30,10 @@ pub(super) fn form(source: &Value, trail: &mut Trail) -> Vec<FieldError> {
         return Vec::new();
     }
     let schema = Schema::of(source);
-    let up = trail.down(Step::Field(NAME));
+    let up = trail.down(PathSegment::Field(NAME));
     let mut errors = Vec::new();
     for (at, rule) in schema.rules.iter().enumerate() {
-        let up = trail.down(Step::Index(at));
+        let up = trail.down(PathSegment::Index(at));
         errors.extend(one(rule, &schema, trail));
         trail.back_to(up);
     }
@@ -118,8 +118,8 @@ impl Walk {
         }
         for (name, part) in &schema.properties {
             let Some(shape) = shape.field(name) else { continue };
-            let up = self.trail.down(Step::Field("properties"));
-            self.trail.down(Step::Key(name));
+            let up = self.trail.down(PathSegment::Field("properties"));
+            self.trail.down(PathSegment::Key(name));
             self.node(part, shape, times, unknown);
             self.trail.back_to(up);
         }
@@ -136,14 +136,14 @@ impl Walk {
             let is_known = name != "items" || matches!(schema.list, List::Map(_));
             let unknown = unknown.or((!is_known).then_some(here.as_str()));
             let times = times.zip(most).map(|(times, most)| times.saturating_mul(most as u64));
-            let up = self.trail.down(Step::Field(name));
+            let up = self.trail.down(PathSegment::Field(name));
             self.node(inner, shape, times, unknown);
             self.trail.back_to(up);
         }
         if schema.rules.is_empty() {
             return;
         }
-        let up = self.trail.down(Step::Field(NAME));
+        let up = self.trail.down(PathSegment::Field(NAME));
         if shape.type_of().is_none() {
             let text = "internal error: failed to construct type information for \
                         x-kubernetes-validations rules: unable to convert structural schema to CEL \
@@ -153,7 +153,7 @@ impl Walk {
         } else {
             let times = times.unwrap_or_else(|| shape.times_max());
             for (at, rule) in schema.rules.iter().enumerate() {
-                let up = self.trail.down(Step::Index(at));
+                let up = self.trail.down(PathSegment::Index(at));
                 self.rule(rule, &Compiled::new(rule, schema, shape), times, unknown);
                 self.trail.back_to(up);
             }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{rules, structural};
 use crate::custom::schema::{Schema, parts};
-use crate::custom::trail::{Errors, Step, Trail};
+use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::custom::{check, format, prune};
 use crate::field::FieldError;
 use crate::kinds::look::Look;
@@ -106,13 +106,13 @@ fn defaults(schema: &Value, trail: &mut Trail, errors: &mut Errors) {
         errors.extend(check::check(&parsed, default, None, &place));
     }
     if let Some(items) = schema.get("items") {
-        let before = trail.down(Step::Field("items"));
+        let before = trail.down(PathSegment::Field("items"));
         defaults(items, trail, errors);
         trail.back_to(before);
     }
     for (name, part) in schema.entries("properties") {
-        let before = trail.down(Step::Field("properties"));
-        trail.down(Step::Key(name));
+        let before = trail.down(PathSegment::Field("properties"));
+        trail.down(PathSegment::Key(name));
         defaults(part, trail, errors);
         trail.back_to(before);
     }
@@ -153,7 +153,7 @@ impl Walk {
         self.errors.extend(rules::form(schema, &mut self.trail));
         for name in ["additionalProperties", "not", "items"] {
             if let Some(part) = schema.get(name).filter(|part| part.is_object()) {
-                let before = self.trail.down(Step::Field(name));
+                let before = self.trail.down(PathSegment::Field(name));
                 self.node(part, no_default);
                 self.trail.back_to(before);
             }
@@ -162,15 +162,15 @@ impl Walk {
         for (name, part) in schema.entries("properties") {
             let is_meta = is_root && ["metadata", "kind", "apiVersion"].contains(&name);
             let why = is_meta.then(|| format!("in top-level {name}"));
-            let before = self.trail.down(Step::Field("properties"));
-            self.trail.down(Step::Key(name));
+            let before = self.trail.down(PathSegment::Field("properties"));
+            self.trail.down(PathSegment::Key(name));
             self.node(part, why.as_deref().or(no_default));
             self.trail.back_to(before);
         }
         for name in ["allOf", "oneOf", "anyOf"] {
             for (at, part) in schema.list(name).iter().enumerate() {
-                let before = self.trail.down(Step::Field(name));
-                self.trail.down(Step::Index(at));
+                let before = self.trail.down(PathSegment::Field(name));
+                self.trail.down(PathSegment::Index(at));
                 self.node(part, no_default);
                 self.trail.back_to(before);
             }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::FINALIZER;
 use super::check::{Approval, approval};
-use crate::kinds::look::{Change as _, Look as _, same};
+use crate::kinds::look::{EditFields as _, Look as _, same};
 
 /// A condition without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::custom::schema::compile;
-use crate::custom::trail::{Errors, Step, Trail};
+use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
 use crate::kinds::look::Look;
 
@@ -65,7 +65,7 @@ impl Walk {
         self.errors.add(make(self.trail.field(field), text));
     }
 
-    fn below(&mut self, steps: &[Step<'_>], inner: impl FnOnce(&mut Self)) {
+    fn below(&mut self, steps: &[PathSegment<'_>], inner: impl FnOnce(&mut Self)) {
         let before = self.trail.path().len();
         for step in steps {
             self.trail.down(*step);
@@ -77,12 +77,12 @@ impl Walk {
     fn node(&mut self, schema: &Value, level: Level) {
         let items = schema.get_or_null("items");
         if items.is_object() {
-            self.below(&[Step::Field("items")], |walk| walk.node(items, Level::Item));
+            self.below(&[PathSegment::Field("items")], |walk| walk.node(items, Level::Item));
         } else if schema.text("type") == "array" && items.is_null() {
             self.add(FieldError::required, "items", "must be specified");
         }
         for (name, part) in schema.entries("properties") {
-            let steps = [Step::Field("properties"), Step::Key(name)];
+            let steps = [PathSegment::Field("properties"), PathSegment::Key(name)];
             self.below(&steps, |walk| walk.node(part, Level::Field));
         }
         let additional = schema.get_or_null("additionalProperties");
@@ -91,7 +91,7 @@ impl Walk {
             self.add(FieldError::forbidden, "additionalProperties", text);
         }
         if additional.is_object() {
-            let steps = [Step::Field("additionalProperties")];
+            let steps = [PathSegment::Field("additionalProperties")];
             self.below(&steps, |walk| walk.node(additional, Level::Field));
         }
         if schema.flag(INT_OR_STRING) {
@@ -188,14 +188,14 @@ impl Walk {
             }
             for (at, part) in all.iter().enumerate() {
                 let first_is_either = name == "allOf" && at == 0 && is_either(part.list("anyOf"));
-                let steps = [Step::Field(name), Step::Index(at)];
+                let steps = [PathSegment::Field(name), PathSegment::Index(at)];
                 if !first_is_either {
                     self.below(&steps, |walk| walk.nested(part, structure));
                 }
             }
         }
         if let Some(part) = schema.get("not") {
-            self.below(&[Step::Field("not")], |walk| walk.nested(part, structure));
+            self.below(&[PathSegment::Field("not")], |walk| walk.nested(part, structure));
         }
         self.pattern(schema.text("pattern"));
     }
@@ -234,11 +234,11 @@ impl Walk {
         }
         if let Some(items) = schema.get("items") {
             let known = structure.get_or_null("items");
-            self.below(&[Step::Field("items")], |walk| walk.known(items, known));
+            self.below(&[PathSegment::Field("items")], |walk| walk.known(items, known));
         }
         for (name, part) in schema.entries("properties") {
             let known = structure.get_or_null("properties").get_or_null(name);
-            let steps = [Step::Field("properties"), Step::Key(name)];
+            let steps = [PathSegment::Field("properties"), PathSegment::Key(name)];
             self.below(&steps, |walk| walk.known(part, known));
             if name == "metadata" {
                 let text = "must not be specified in a nested context";

@@ -4,11 +4,13 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{CustomResourceDefinition, status};
+use crate::catalogue;
 use crate::codec;
-use crate::kind::{self, Strategy as _};
+use crate::kind::Strategy as _;
 
 fn definition(name: &str, spec: Value) -> Value {
-    let known = kind::lookup("apiextensions.k8s.io", "v1", "customresourcedefinitions").unwrap();
+    let known =
+        catalogue::lookup("apiextensions.k8s.io", "v1", "customresourcedefinitions").unwrap();
     let object = json!({"metadata": {"name": name}, "spec": spec});
     let target = crate::schema::type_named(known.schema).unwrap();
     let mut object = codec::normalized(object, target);

@@ -9,7 +9,7 @@ pub mod defaults;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use super::show;
 use super::table::{AGE, NAME, text};
 use crate::field::FieldError;

@@ -45,7 +45,7 @@ fn span(from: usize, to: usize) -> String {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Change {
+struct DiffBlock {
     same: bool,
     a: (usize, usize),
     b: (usize, usize),
@@ -59,7 +59,7 @@ struct Block {
 }
 
 /// Cuts the equal parts to the context and splits where they are long.
-fn groups(mut changes: Vec<Change>) -> Vec<Vec<Change>> {
+fn groups(mut changes: Vec<DiffBlock>) -> Vec<Vec<DiffBlock>> {
     if let Some(first) = changes.first_mut().filter(|one| one.same) {
         first.a.0 = first.a.0.max(first.a.1.saturating_sub(CONTEXT));
         first.b.0 = first.b.0.max(first.b.1.saturating_sub(CONTEXT));
@@ -69,7 +69,7 @@ fn groups(mut changes: Vec<Change>) -> Vec<Vec<Change>> {
         last.b.1 = last.b.1.min(last.b.0 + CONTEXT);
     }
     let mut all = Vec::new();
-    let mut group: Vec<Change> = Vec::new();
+    let mut group: Vec<DiffBlock> = Vec::new();
     for mut change in changes {
         if change.same && change.a.1 - change.a.0 > 2 * CONTEXT {
             let mut head = change;
@@ -82,23 +82,23 @@ fn groups(mut changes: Vec<Change>) -> Vec<Vec<Change>> {
         }
         group.push(change);
     }
-    if !matches!(group.as_slice(), [] | [Change { same: true, .. }]) {
+    if !matches!(group.as_slice(), [] | [DiffBlock { same: true, .. }]) {
         all.push(group);
     }
     all
 }
 
-fn changes(a: &[&str], b: &[&str]) -> Vec<Change> {
+fn changes(a: &[&str], b: &[&str]) -> Vec<DiffBlock> {
     let mut all = Vec::new();
     let (mut at_a, mut at_b) = (0, 0);
     for block in blocks(a, b) {
         if at_a < block.a || at_b < block.b {
-            all.push(Change { same: false, a: (at_a, block.a), b: (at_b, block.b) });
+            all.push(DiffBlock { same: false, a: (at_a, block.a), b: (at_b, block.b) });
         }
         at_a = block.a + block.length;
         at_b = block.b + block.length;
         if block.length > 0 {
-            all.push(Change { same: true, a: (block.a, at_a), b: (block.b, at_b) });
+            all.push(DiffBlock { same: true, a: (block.a, at_a), b: (block.b, at_b) });
         }
     }
     all

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 pub(crate) use diff::unified;
 
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use types::{Field, Zero};
 
 /// A value as a Go structure in one line.

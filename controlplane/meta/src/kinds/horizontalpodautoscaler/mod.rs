@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check as common;
-use super::look::{Change, Look};
+use super::look::{EditFields, Look};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::super::golang;
-use super::super::look::{Change, Look};
+use super::super::look::{EditFields, Look};
 use super::{HorizontalPodAutoscaler, cpu_metric};
 use crate::field::FieldError;
 use crate::kind::Strategy;

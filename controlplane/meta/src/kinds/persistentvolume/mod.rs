@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::check as common;
 use super::golang;
-use super::look::{Change, Look, same};
+use super::look::{EditFields, Look, same};
 use super::persistentvolumeclaim::{CLASS_NOTE, access_modes, class_of};
 use super::show;
 use crate::field::FieldError;

@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 
 use super::resources;
-use crate::kinds::look::{Change, Look};
+use crate::kinds::look::{EditFields, Look};
 
 /// Fills in what a Pod has beyond its template, then the spec.
 pub(crate) fn pod(object: &mut Value) {

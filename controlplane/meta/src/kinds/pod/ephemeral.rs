@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::check;
 use crate::field::FieldError;
 use crate::kinds::golang;
-use crate::kinds::look::{Change, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
 
 const LIST: &str = "ephemeralContainers";
 const PATH: &str = "spec.ephemeralContainers";

@@ -22,7 +22,7 @@ pub(crate) mod warning;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if, same};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::resources::qos_class;
 use crate::field::FieldError;
 use crate::kinds::check;
-use crate::kinds::look::{Change, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
 
 const LISTS: [&str; 2] = ["initContainers", "containers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];

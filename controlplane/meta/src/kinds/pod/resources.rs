@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::kinds::look::{Change, Look};
+use crate::kinds::look::{EditFields, Look};
 use crate::quantity::Quantity;
 
 /// The amount of a quantity field; the schema has refused what is none.

@@ -12,7 +12,7 @@ use super::resources::qos_class;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::golang;
-use crate::kinds::look::{Change, Look, same};
+use crate::kinds::look::{EditFields, Look, same};
 
 const OPEN_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 /// Longest spec whose change is shown as a diff.

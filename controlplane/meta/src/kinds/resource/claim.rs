@@ -9,7 +9,7 @@ use super::{
 };
 use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::kinds::look::{Change, Look};
+use crate::kinds::look::{EditFields, Look};
 use crate::kinds::{check, show};
 use crate::objectmeta::{annotation_errors, label_errors};
 

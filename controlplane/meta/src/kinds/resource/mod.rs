@@ -12,7 +12,7 @@ pub(crate) mod slice;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::look::{Change, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
 use super::pod::volume_check::driver_name;
 use super::{check, show};
 use crate::cel::DeviceSelector;

@@ -10,7 +10,7 @@ use super::{
 use crate::cel::Version;
 use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::kinds::look::{Change, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
 use crate::kinds::{check, show};

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{Change, Look, same};
+use super::look::{EditFields, Look, same};
 use super::show::{self, NONE, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;

@@ -29,7 +29,7 @@ use self::messages::{
     DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, Envelope, StatusRequest,
     StatusResponse,
 };
-use super::cipher::{Cipher, Kind};
+use super::cipher::{Cipher, CipherKind};
 
 const STATUS: &str = "/v2.KeyManagementService/Status";
 const ENCRYPT: &str = "/v2.KeyManagementService/Encrypt";
@@ -91,7 +91,7 @@ impl Seed {
     fn new(source_type: i32, bytes: Vec<u8>) -> Result<Self, String> {
         match (source_type, bytes.len()) {
             (SEED, SEED_BYTES..) => Ok(Self::Derived(bytes)),
-            (0, 16 | 24 | 32) => Ok(Self::Key(Cipher::new(Kind::Gcm, &bytes))),
+            (0, 16 | 24 | 32) => Ok(Self::Key(Cipher::new(CipherKind::Gcm, &bytes))),
             (_, length) => Err(format!("a seed of type {source_type} with {length} bytes")),
         }
     }
@@ -102,7 +102,7 @@ impl Seed {
         let (seed, info) = (hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, seed), [info]);
         let filled = seed.expand(&info, hkdf::HKDF_SHA256).and_then(|all| all.fill(&mut key));
         filled.expect("that many bytes can be had of SHA-256");
-        Cipher::new(Kind::Gcm, &key)
+        Cipher::new(CipherKind::Gcm, &key)
     }
 
     fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {

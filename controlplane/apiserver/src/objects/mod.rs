@@ -1,5 +1,8 @@
 //! How admission plugins, authenticators and authorizers look up other objects.
 
+#[cfg(test)]
+pub(crate) mod fixture;
+
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -7,9 +10,11 @@ use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::Kind;
 use serde_json::Value;
 
-use super::SERVICE_NAME;
 use crate::convert::by_rules;
 use crate::status::ApiError;
+
+/// The label of an EndpointSlice that names its Service.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// How plugins see other objects.
 pub trait Objects: Send + Sync {
