@@ -169,7 +169,7 @@ impl Definitions {
         if target.atomic {
             object["x-kubernetes-map-type"] = "atomic".into();
         }
-        if let Some(text) = descriptions::of_type(target.short) {
+        if let Some(text) = descriptions::of_type(target.name) {
             object["description"] = text.into();
         }
         object
@@ -178,7 +178,7 @@ impl Definitions {
     fn property(&mut self, holder: &Type, field: &Field) -> Value {
         let mut value = self.element(&field.element);
         // Beside a reference v2 allows a description too.
-        if let Some(text) = descriptions::of_field(holder.short, field.name) {
+        if let Some(text) = descriptions::of_field(holder.name, field.name) {
             value["description"] = text.into();
         }
         if let Some(text) = field.default {
@@ -261,7 +261,10 @@ impl Definitions {
     }
 
     fn special(&mut self, name: &str, v2: Value, v3: Value) -> Value {
-        let value = if self.style == Style::V2 { v2 } else { v3 };
+        let mut value = if self.style == Style::V2 { v2 } else { v3 };
+        if let Some(text) = descriptions::of_type(name) {
+            value["description"] = text.into();
+        }
         self.done.entry(name).or_insert(value);
         let reference = self.style.reference(name);
         self.wrapped(reference, false)

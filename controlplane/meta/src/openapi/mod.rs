@@ -2,7 +2,7 @@
 //!
 //! Owns: what the documents hold and their encodings. Must not know: HTTP, caching. A newcomer's trap:
 //! clients use them to find merge keys and to see whether a server checks fields, so the markers and
-//! the parameters matter more than the prose, of which there is little.
+//! the parameters must be exact.
 
 mod connect;
 mod definitions;
