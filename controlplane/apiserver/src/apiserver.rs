@@ -306,7 +306,7 @@ fn filters(
     definitions: &Arc<AtomicBool>,
     shutdown: &Shutdown,
 ) -> Result<Filters, StartError> {
-    let openapi = Arc::new(OpenApi::default());
+    let openapi = OpenApi::default();
     let metrics = Metrics::new(GIT_VERSION)?.with_caches(backend.registry.clone());
     let metrics = Arc::new(metrics);
     let server_address = SocketAddr::new(bootstrap.address, bootstrap.port).to_string();

@@ -81,8 +81,9 @@ impl Definitions {
             .ok_or_else(ApiError::unknown_resource)?;
         let cache = self.registry.cache(kind)?;
         cache.wait_fresh(Revision(0)).await?;
-        let mut watcher = cache.watch(Start::Now, Selection::default())?;
         loop {
+            // Each pass reads all definitions, so it only has to be repeated for later changes.
+            let mut watcher = cache.watch(Start::Now, Selection::default())?;
             let is_settled = self.settle(&cache, shutdown).await?;
             tokio::select! {
                 step = watcher.next() => match step {
@@ -236,10 +237,8 @@ impl Emptying {
             let custom = kind.custom.as_ref();
             custom.is_some_and(|custom| custom.stored_api_version() == kind.api_version())
         };
-        let mut kinds = all.kinds().iter();
-        let Some(kind) =
-            kinds.find(|kind| kind.group == group && kind.plural == plural && is_stored(kind))
-        else {
+        let mut kinds = all.in_group(group);
+        let Some(kind) = kinds.find(|kind| kind.plural == plural && is_stored(kind)) else {
             // One that a kube-apiserver stored and that cannot be served here: that one deletes it.
             return Err(format!("{plural}.{group} is not served"));
         };

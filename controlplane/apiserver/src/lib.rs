@@ -14,12 +14,12 @@ pub mod authz;
 pub mod body;
 pub mod bootstrap;
 pub mod cache;
-pub mod catalogue;
 pub mod config;
 pub mod configuration;
 pub mod connect;
 mod convert;
 pub mod definitions;
+mod derived;
 pub mod discovery;
 #[cfg(test)]
 mod e2e;

@@ -96,3 +96,7 @@ pub const NODES_ASKED_MAX: usize = 64;
 pub const SUMMARY_BYTES_MAX: usize = 16 << 20;
 /// Service account tokens whose verified claims are cached.
 pub const VERIFIED_TOKENS_MAX: usize = 1_024;
+/// Custom kinds in one OpenAPI document.
+pub const OPENAPI_CUSTOM_KINDS_MAX: usize = 2_000;
+/// Watch caches that are filled ahead of their first use. Each holds a watch on the store.
+pub const EAGER_CACHES_MAX: usize = 500;

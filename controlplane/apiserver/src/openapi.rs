@@ -5,7 +5,7 @@
 //! answer may be cached for ever; an address with an old hash leads to the present one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -14,40 +14,45 @@ use http::header::{
     LOCATION, VARY,
 };
 use kijabi_base::{clock, tasks};
-use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::KindRef;
 use kijabi_meta::openapi::{
     Served, V2_PROTOBUF_ACCEPT, V2_PROTOBUF_TYPE, hash, v2_document, v2_protobuf, v3_document,
     v3_index,
 };
 
-use crate::catalogue::Derived;
+use crate::derived::{Apis, Derived};
 use crate::discovery::RemoteVersion;
 use crate::exchange::{self, Response};
+use crate::limits::OPENAPI_CUSTOM_KINDS_MAX;
 use crate::request::Query;
+use crate::status::ApiError;
 
 const JSON: &str = "application/json";
 const SECONDS_A_YEAR: u64 = 31_536_000;
 
 /// The documents of the kinds that are served; made when first asked for.
 #[derive(Debug, Default)]
-pub struct OpenApi(Derived<Documents>);
+pub struct OpenApi {
+    /// JSON and protobuf.
+    v2: Derived<(Document, Document)>,
+    v3: Derived<Arc<Documents>>,
+}
 
 #[derive(Debug)]
 struct Documents {
-    kinds: Arc<Catalogue>,
-    /// JSON and protobuf. Few clients still ask for it, and it takes long to make.
-    v2: OnceLock<(Document, Document)>,
     index: Document,
     /// By path below `/openapi/v3/`, such as `apis/apps/v1`.
-    v3: BTreeMap<String, GroupVersion>,
+    versions: BTreeMap<String, GroupVersion>,
 }
 
-/// The document of one group and version, with the kinds that it was made of.
+/// The document of one group and version, with the kinds that it describes.
 #[derive(Clone, Debug)]
 struct GroupVersion {
     kinds: Vec<KindRef>,
-    document: Document,
+    hash: String,
+    /// Absent if all kinds are custom. There may be any number of such documents and clients cache them,
+    /// so they are made for each request, and their hash is that of their input.
+    bytes: Option<Bytes>,
 }
 
 #[derive(Clone, Debug)]
@@ -64,74 +69,46 @@ impl Document {
 }
 
 impl OpenApi {
-    /// Makes what [`OpenApi::answer`] needs for `path`, on a thread where it holds up nobody.
-    pub async fn ready(self: &Arc<Self>, kinds: &Arc<Catalogue>, path: &str) {
-        if !path.starts_with("/openapi/v") {
-            return;
-        }
-        let (this, kinds, is_v2) = (self.clone(), kinds.clone(), path == "/openapi/v2");
-        let making = tasks::blocking(move || {
-            let documents = this.documents(&kinds);
-            if is_v2 {
-                documents.v2();
-            }
-        });
-        if let Err(error) = making.await {
-            tracing::error!(%error, "the OpenAPI documents cannot be made");
-        }
-    }
-
-    fn documents(&self, kinds: &Arc<Catalogue>) -> Arc<Documents> {
-        self.0.of(kinds, |before| Documents::make(kinds, before))
-    }
-
-    /// The answer at `path`, if it is one of these. `remote` is what other servers answer for.
-    pub fn answer(
+    /// The answer at `path`, if there is a document.
+    pub(crate) async fn answer(
         &self,
-        kinds: &Arc<Catalogue>,
-        remote: &[RemoteVersion],
+        apis: &Apis,
         path: &str,
         query: &Query,
         headers: &HeaderMap,
-    ) -> Option<Response> {
-        if !path.starts_with("/openapi/v") {
-            return None;
+    ) -> Result<Option<Response>, ApiError> {
+        if path == "/openapi/v2" {
+            let make = |apis: &Apis, _| {
+                let v2 = v2_document(&described(apis.kinds.kinds()));
+                (Document::new(json_bytes(&v2)), Document::new(v2_protobuf(&v2)))
+            };
+            return Ok(Some(v2(&self.v2.of(apis, make).await?, headers)));
         }
-        let documents = self.documents(kinds);
-        match path {
-            "/openapi/v2" => Some(v2(&documents, headers)),
-            "/openapi/v3" if remote.iter().any(|one| one.openapi().is_some()) => {
-                Some(respond(&with_remote(&documents.index, remote), JSON, headers))
-            }
-            "/openapi/v3" => Some(respond(&documents.index, JSON, headers)),
-            _ => {
-                let name = path.strip_prefix("/openapi/v3/")?;
-                let found = documents.v3.get(name)?;
-                Some(v3(name, &found.document, query, headers))
-            }
+        let documents = self.v3.of(apis, Documents::make).await?;
+        if path == "/openapi/v3" {
+            return Ok(Some(respond(&documents.index, JSON, headers)));
         }
+        let name = path.strip_prefix("/openapi/v3/").unwrap_or_default();
+        let Some(GroupVersion { kinds, hash, bytes }) = documents.versions.get(name).cloned()
+        else {
+            return Ok(None);
+        };
+        let bytes = match bytes {
+            Some(bytes) => bytes,
+            None => tasks::blocking(move || v3_bytes(&kinds)).await.map_err(ApiError::internal)?,
+        };
+        Ok(Some(v3(name, &Document { bytes, hash }, query, headers)))
     }
 }
 
-/// The index with the documents of other servers.
-fn with_remote(index: &Document, remote: &[RemoteVersion]) -> Document {
-    let mut index: serde_json::Value = serde_json::from_slice(&index.bytes).unwrap_or_default();
-    for (name, url) in remote.iter().filter_map(RemoteVersion::openapi) {
-        index["paths"][name] = serde_json::json!({"serverRelativeURL": url});
-    }
-    Document::new(json_bytes(&index))
-}
-
-fn v2(documents: &Documents, headers: &HeaderMap) -> Response {
+fn v2((json, protobuf): &(Document, Document), headers: &HeaderMap) -> Response {
     let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     for clause in accept.split(',').map(|one| one.split(';').next().unwrap_or("").trim()) {
         match clause {
             V2_PROTOBUF_ACCEPT | V2_PROTOBUF_TYPE => {
-                return respond(&documents.v2().1, V2_PROTOBUF_TYPE, headers);
+                return respond(protobuf, V2_PROTOBUF_TYPE, headers);
             }
-            "" | "*/*" | "application/*" | JSON => {
-                return respond(&documents.v2().0, JSON, headers);
-            }
+            "" | "*/*" | "application/*" | JSON => return respond(json, JSON, headers),
             _ => {}
         }
     }
@@ -140,47 +117,62 @@ fn v2(documents: &Documents, headers: &HeaderMap) -> Response {
 
 impl Documents {
     /// The documents of groups and versions whose kinds are the same as before are used again.
-    fn make(kinds: &Arc<Catalogue>, before: Option<&Self>) -> Self {
+    fn make(apis: &Apis, before: Option<Arc<Self>>) -> Arc<Self> {
         let mut by_path: BTreeMap<String, Vec<KindRef>> = BTreeMap::new();
-        for kind in kinds.kinds() {
-            let path = if kind.group.is_empty() {
-                format!("api/{}", kind.version)
-            } else {
-                format!("apis/{}/{}", kind.group, kind.version)
-            };
-            by_path.entry(path).or_default().push(kind.clone());
+        for kind in apis.kinds.kinds() {
+            let prefix = if kind.group.is_empty() { "api" } else { "apis" };
+            by_path
+                .entry(format!("{prefix}/{}", kind.api_version()))
+                .or_default()
+                .push(kind.clone());
         }
-        let same = |a: &[KindRef], b: &[KindRef]| {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.is(b))
+        let mut versions: BTreeMap<String, GroupVersion> = BTreeMap::new();
+        for (path, kinds) in by_path {
+            let known = before.as_ref().and_then(|before| before.versions.get(&path));
+            let known = known.filter(|known| known.describes(&kinds)).cloned();
+            // The core group comes first. Its hash changes with the way documents are written.
+            let salt = versions.values().next().map_or("", |core| &core.hash);
+            let version = known.unwrap_or_else(|| GroupVersion::new(kinds, salt));
+            versions.insert(path, version);
+        }
+        let mut index =
+            v3_index(versions.iter().map(|(path, one)| (path.as_str(), one.hash.as_str())));
+        for (name, url) in apis.remote.iter().filter_map(RemoteVersion::openapi) {
+            index["paths"][name] = serde_json::json!({"serverRelativeURL": url});
+        }
+        Arc::new(Self { index: Document::new(json_bytes(&index)), versions })
+    }
+}
+
+impl GroupVersion {
+    fn new(kinds: Vec<KindRef>, salt: &str) -> Self {
+        let bytes = kinds.iter().any(|kind| kind.custom.is_none()).then(|| v3_bytes(&kinds));
+        let hash = match &bytes {
+            Some(bytes) => hash(bytes),
+            None => hash(format!("{salt}{:?}", described(&kinds)).as_bytes()),
         };
-        let document = |path: &String, kinds: Vec<KindRef>| {
-            let known = before.and_then(|before| before.v3.get(path));
-            if let Some(known) = known.filter(|known| same(&known.kinds, &kinds)) {
-                return known.clone();
-            }
-            let served: Vec<Served> = kinds.iter().map(|kind| Served::from(&**kind)).collect();
-            GroupVersion { document: Document::new(json_bytes(&v3_document(&served))), kinds }
-        };
-        let v3: BTreeMap<String, GroupVersion> = by_path
-            .into_iter()
-            .map(|(path, kinds)| {
-                let made = document(&path, kinds);
-                (path, made)
-            })
-            .collect();
-        let index = v3.iter().map(|(path, one)| (path.as_str(), one.document.hash.as_str()));
-        let index = Document::new(json_bytes(&v3_index(index)));
-        Self { kinds: kinds.clone(), v2: OnceLock::new(), index, v3 }
+        Self { kinds, hash, bytes }
     }
 
-    fn v2(&self) -> &(Document, Document) {
-        self.v2.get_or_init(|| {
-            let all: Vec<Served> =
-                self.kinds.kinds().iter().map(|kind| Served::from(&**kind)).collect();
-            let v2 = v2_document(&all);
-            (Document::new(json_bytes(&v2)), Document::new(v2_protobuf(&v2)))
-        })
+    fn describes(&self, kinds: &[KindRef]) -> bool {
+        self.kinds.len() == kinds.len() && self.kinds.iter().zip(kinds).all(|(a, b)| a.is(b))
     }
+}
+
+/// The kinds that fit into one document. Built-in kinds come first in `kinds`.
+fn described(kinds: &[KindRef]) -> Vec<Served> {
+    let room = kinds.partition_point(|kind| kind.custom.is_none()) + OPENAPI_CUSTOM_KINDS_MAX;
+    if kinds.len() > room {
+        tracing::warn!(
+            omitted = kinds.len() - room,
+            "too many custom kinds for an OpenAPI document"
+        );
+    }
+    kinds.iter().take(room).map(|kind| Served::from(&**kind)).collect()
+}
+
+fn v3_bytes(kinds: &[KindRef]) -> Bytes {
+    json_bytes(&v3_document(&described(kinds))).into()
 }
 
 fn json_bytes(value: &serde_json::Value) -> Vec<u8> {
@@ -243,35 +235,35 @@ mod tests {
 
     use super::*;
 
-    fn ask(api: &OpenApi, target: &str, pairs: &[(HeaderName, &str)]) -> Response {
+    async fn ask(api: &OpenApi, target: &str, pairs: &[(HeaderName, &str)]) -> Response {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.insert(name, HeaderValue::from_str(value).unwrap());
         }
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        static KINDS: OnceLock<Arc<Catalogue>> = OnceLock::new();
-        let kinds = KINDS.get_or_init(Arc::default);
-        api.answer(kinds, &[], path, &Query::parse(query), &headers).unwrap()
+        static APIS: std::sync::LazyLock<Apis> = std::sync::LazyLock::new(Apis::default);
+        api.answer(&APIS, path, &Query::parse(query), &headers).await.unwrap().unwrap()
     }
 
     #[tokio::test]
     async fn every_address_in_the_index_leads_to_a_document_that_may_be_kept() {
         let api = OpenApi::default();
-        let index = ask(&api, "/openapi/v3", &[]).into_body().collect().await.unwrap().to_bytes();
+        let index =
+            ask(&api, "/openapi/v3", &[]).await.into_body().collect().await.unwrap().to_bytes();
         let index: serde_json::Value = serde_json::from_slice(&index).unwrap();
         let paths = index["paths"].as_object().unwrap();
         assert!(paths.contains_key("apis/apps/v1"), "{paths:?}");
         for entry in paths.values() {
             let url = entry["serverRelativeURL"].as_str().unwrap();
-            let response = ask(&api, url, &[]);
+            let response = ask(&api, url, &[]).await;
             assert_eq!(response.status(), StatusCode::OK, "{url}");
             assert_eq!(response.headers()[CACHE_CONTROL], "public, immutable");
         }
     }
 
-    #[test]
-    fn an_old_hash_leads_to_the_present_one() {
-        let response = ask(&OpenApi::default(), "/openapi/v3/api/v1?hash=OLD", &[]);
+    #[tokio::test]
+    async fn an_old_hash_leads_to_the_present_one() {
+        let response = ask(&OpenApi::default(), "/openapi/v3/api/v1?hash=OLD", &[]).await;
         assert_eq!(response.status(), StatusCode::MOVED_PERMANENTLY);
         let place = response.headers()[LOCATION].to_str().unwrap();
         assert!(
@@ -280,17 +272,17 @@ mod tests {
         );
     }
 
-    #[test]
-    fn the_v2_document_has_the_form_that_is_asked_for_and_is_sent_once() {
+    #[tokio::test]
+    async fn the_v2_document_has_the_form_that_is_asked_for_and_is_sent_once() {
         let api = OpenApi::default();
-        let first = ask(&api, "/openapi/v2", &[(ACCEPT, V2_PROTOBUF_ACCEPT)]);
+        let first = ask(&api, "/openapi/v2", &[(ACCEPT, V2_PROTOBUF_ACCEPT)]).await;
         assert_eq!(first.headers()[CONTENT_TYPE], V2_PROTOBUF_TYPE);
         let etag = first.headers()[ETAG].to_str().unwrap().to_owned();
         let again =
-            ask(&api, "/openapi/v2", &[(ACCEPT, V2_PROTOBUF_ACCEPT), (IF_NONE_MATCH, &etag)]);
+            ask(&api, "/openapi/v2", &[(ACCEPT, V2_PROTOBUF_ACCEPT), (IF_NONE_MATCH, &etag)]).await;
         assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
-        assert_eq!(ask(&api, "/openapi/v2", &[]).headers()[CONTENT_TYPE], JSON);
-        let odd = ask(&api, "/openapi/v2", &[(ACCEPT, "text/html")]);
+        assert_eq!(ask(&api, "/openapi/v2", &[]).await.headers()[CONTENT_TYPE], JSON);
+        let odd = ask(&api, "/openapi/v2", &[(ACCEPT, "text/html")]).await;
         assert_eq!(odd.status(), StatusCode::NOT_ACCEPTABLE);
     }
 }

@@ -6,8 +6,8 @@
 //! for. Caches of custom resources come and go with their definitions.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use crate::cache::{Selection, View, WatchCache};
 use crate::convert::Conversions;
-use crate::limits::EVENT_TTL_SECONDS;
+use crate::limits::{EAGER_CACHES_MAX, EVENT_TTL_SECONDS};
 use crate::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::status::ApiError;
 use crate::storage::{Cas, Client, Key, LeasePool, Revision, StoreError, encode};
@@ -49,6 +49,8 @@ struct Running {
     stop: Shutdown,
     /// Of a custom resource: which definition it was made for.
     identity: Option<String>,
+    /// Of a custom resource: starts its feed.
+    start: Once,
 }
 
 impl Registry {
@@ -60,7 +62,8 @@ impl Registry {
             let progress = Arc::clone(&asks_progress);
             let cache =
                 WatchCache::new(kind.into(), client.for_resource(kind.storage_prefix), progress)?;
-            let running = Running { cache, stop: shutdown.child(), identity: None };
+            let running =
+                Running { cache, stop: shutdown.child(), identity: None, start: Once::new() };
             caches.insert(kind.storage_prefix, running);
         }
         Ok(Arc::new(Self {
@@ -130,8 +133,12 @@ impl Registry {
             let kind = KindRef::Custom(kind.clone());
             let cache = WatchCache::new(kind, self.client.clone(), progress)?;
             let identity = identity.clone();
-            fresh.insert(*prefix, Running { cache, stop: self.shutdown.child(), identity });
+            fresh.insert(
+                *prefix,
+                Running { cache, stop: self.shutdown.child(), identity, start: Once::new() },
+            );
         }
+        let catalogue = Arc::new(Catalogue::with(custom));
         let mut gone = Vec::new();
         {
             let mut caches = self.caches.write();
@@ -145,12 +152,13 @@ impl Registry {
                 stays
             });
             for (prefix, running) in fresh {
-                caches.entry(prefix).or_insert_with(|| {
-                    running.run();
-                    running
-                });
+                let is_eager = caches.len() < EAGER_CACHES_MAX;
+                let running = caches.entry(prefix).or_insert(running);
+                if is_eager {
+                    running.start_custom();
+                }
             }
-            *self.catalogue.write() = Arc::new(Catalogue::with(custom));
+            *self.catalogue.write() = catalogue;
         }
         self.served.send_modify(|times| *times += 1);
         for (cache, stop) in gone {
@@ -194,6 +202,7 @@ impl Registry {
     pub fn cache(&self, kind: &Kind) -> Result<Arc<WatchCache>, ApiError> {
         let caches = self.caches.read();
         let running = caches.get(kind.storage_prefix).ok_or_else(ApiError::unknown_resource)?;
+        running.start_custom();
         Ok(running.cache.clone())
     }
 
@@ -205,9 +214,15 @@ impl Registry {
         }
     }
 
-    /// All caches.
+    /// All caches that have been filled.
     pub fn caches(&self) -> Vec<Arc<WatchCache>> {
-        self.caches.read().values().map(|running| running.cache.clone()).collect()
+        let caches = self.caches.read();
+        caches
+            .values()
+            .map(|running| &running.cache)
+            .filter(|cache| cache.is_ready())
+            .cloned()
+            .collect()
     }
 
     /// The key of an object.
@@ -229,8 +244,19 @@ impl Registry {
             return Ok(KindRef::BuiltIn(kind));
         }
         let catalogue = self.catalogue();
-        let found = catalogue.kinds().iter().find(|one| one.group == group && one.plural == plural);
+        let found = catalogue.in_group(group).find(|one| one.plural == plural);
         found.cloned().ok_or_else(ApiError::unknown_resource)
+    }
+
+    /// Readiness does not cover custom resources, so their cache is awaited: an admission policy must not
+    /// take its parameters for absent.
+    async fn cache_named(&self, group: &str, plural: &str) -> Result<Arc<WatchCache>, ApiError> {
+        let kind = self.any_kind(group, plural)?;
+        let cache = self.cache(&kind)?;
+        if kind.custom.is_some() {
+            cache.wait_fresh(Revision(0)).await?;
+        }
+        Ok(cache)
     }
 
     fn kind_named(group: &str, plural: &str) -> Result<&'static Kind, ApiError> {
@@ -242,8 +268,12 @@ impl Registry {
 }
 
 impl Running {
-    fn run(&self) {
-        tasks::spawn("watch-cache", self.cache.clone().run(self.stop.clone()));
+    fn start_custom(&self) {
+        if self.identity.is_some() {
+            self.start.call_once(|| {
+                tasks::spawn("watch-cache", self.cache.clone().run(self.stop.clone()));
+            });
+        }
     }
 }
 
@@ -304,8 +334,7 @@ impl Objects for Registry {
 
     fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
         Box::pin(async move {
-            let kind = self.any_kind(at.group, at.plural)?;
-            let entry = self.cache(&kind)?.get(at.namespace, at.name)?;
+            let entry = self.cache_named(at.group, at.plural).await?.get(at.namespace, at.name)?;
             Ok(entry.map(|entry| Arc::new(entry.object())))
         })
     }
@@ -328,8 +357,7 @@ impl Objects for Registry {
         plural: &'a str,
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
         Box::pin(async move {
-            let kind = self.any_kind(group, plural)?;
-            let snapshot = self.cache(&kind)?.snapshot(&Selection::default())?;
+            let snapshot = self.cache_named(group, plural).await?.snapshot(&Selection::default())?;
             Ok(snapshot.entries.iter().map(|entry| Arc::new(entry.object())).collect())
         })
     }
@@ -411,9 +439,8 @@ impl Objects for Registry {
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
         Box::pin(async move {
             let kind = Self::kind_named("", "pods")?;
-            let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
-            let on_node = snapshot.entries.iter().filter(|pod| pod.field("spec.nodeName") == node);
-            Ok(on_node.map(|pod| Arc::new(pod.object())).collect())
+            let snapshot = self.cache(kind)?.snapshot(&Selection::on_node(namespace, node))?;
+            Ok(snapshot.entries.iter().map(|pod| Arc::new(pod.object())).collect())
         })
     }
 }

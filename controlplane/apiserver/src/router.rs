@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, StatusCode};
-use kijabi_meta::catalogue::Catalogue;
 use serde_json::json;
 
 use crate::aggregation::Aggregation;
 use crate::connect::{Connections, websocket};
+use crate::derived::Apis;
 use crate::discovery::Discovery;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response};
 use crate::health::Health;
@@ -39,7 +39,7 @@ pub struct Router {
     /// What there is.
     pub discovery: Discovery,
     /// What objects look like.
-    pub openapi: Arc<OpenApi>,
+    pub openapi: OpenApi,
     /// Whose tokens these are.
     pub issuer: Issuer,
     /// Whether the server is well.
@@ -103,21 +103,23 @@ impl Router {
         if let Some(response) = self.health.answer(path, query).await {
             return response;
         }
-        let (kinds, remote) = (self.kinds.catalogue(), self.aggregation.described());
-        self.openapi.ready(&kinds, path).await;
+        let apis = Apis { kinds: self.kinds.catalogue(), remote: self.aggregation.described() };
+        let failed = |error| Some(exchange::error(&error));
         let found = match path {
-            "/" => Some(exchange::json(StatusCode::OK, &self.index(&kinds))),
+            "/" => Some(exchange::json(StatusCode::OK, &Self::index(&apis))),
             "/version" => Some(exchange::json(StatusCode::OK, &version())),
             "/metrics" => Some(exchange::with_type(
                 StatusCode::OK,
                 "text/plain; version=0.0.4; charset=utf-8",
                 self.metrics.render(),
             )),
-            _ => self
-                .discovery
-                .answer(&kinds, &remote, path, headers)
-                .or_else(|| self.openapi.answer(&kinds, &remote, path, query, headers))
-                .or_else(|| self.issuer.answer(path)),
+            _ if path.starts_with("/api") => {
+                self.discovery.answer(&apis, path, headers).await.unwrap_or_else(failed)
+            }
+            _ if path.starts_with("/openapi/") => {
+                self.openapi.answer(&apis, path, query, headers).await.unwrap_or_else(failed)
+            }
+            _ => self.issuer.answer(path),
         };
         let Some(response) = found else { return self.unknown(info) };
         if !matches!(*method, Method::GET | Method::HEAD) {
@@ -126,8 +128,8 @@ impl Router {
         response
     }
 
-    fn index(&self, kinds: &Arc<Catalogue>) -> serde_json::Value {
-        let mut paths = self.discovery.paths(kinds, &self.aggregation.described());
+    fn index(apis: &Apis) -> serde_json::Value {
+        let mut paths = Discovery::paths(apis);
         let others = ["/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz"];
         paths.extend(others.map(str::to_owned));
         let others = ["/.well-known/openid-configuration", "/openid/v1/jwks", "/version"];
@@ -141,9 +143,7 @@ impl Router {
         let mut parts = info.path.trim_start_matches('/').split('/');
         let known_group = match (parts.next(), parts.next()) {
             (Some("api"), Some(_)) => true,
-            (Some("apis"), Some(group)) => {
-                self.kinds.catalogue().kinds().iter().any(|kind| kind.group == group)
-            }
+            (Some("apis"), Some(group)) => self.kinds.catalogue().in_group(group).next().is_some(),
             _ => false,
         };
         if known_group {

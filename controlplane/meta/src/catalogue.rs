@@ -4,7 +4,7 @@
 //! another one in its place, so that whoever works with one sees kinds that belong together.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::kind::{Kind, KindRef};
@@ -53,22 +53,29 @@ impl Catalogue {
         self.places.get(&(group, version, plural)).and_then(|at| self.kinds.get(*at))
     }
 
-    /// The groups that are served with their versions, the preferred one first, in Kubernetes' order
-    /// (which sorts by priority, not by name).
-    pub fn groups(&self) -> Vec<(&'static str, Vec<&'static str>)> {
-        let mut groups: Vec<(&'static str, Vec<&'static str>)> = Vec::new();
-        let mut places: BTreeMap<&'static str, usize> = BTreeMap::new();
-        for one in &self.kinds {
-            let at = *places.entry(one.group).or_insert_with(|| {
-                groups.push((one.group, Vec::new()));
-                groups.len() - 1
-            });
-            let (_, versions) = &mut groups[at];
-            if !versions.contains(&one.version) {
-                versions.push(one.version);
-            }
-        }
-        groups
+    /// The kinds of a group, by version and resource name.
+    pub fn in_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a KindRef> {
+        self.positions(group).filter_map(|at| self.kinds.get(at))
+    }
+
+    /// The versions of a group, the preferred one first; none if the group is not served.
+    pub fn versions(&self, group: &str) -> Vec<&'static str> {
+        let positions: BTreeSet<usize> = self.positions(group).collect();
+        let mut seen = BTreeSet::new();
+        let versions = positions.into_iter().map(|at| self.kinds[at].version);
+        versions.filter(|version| seen.insert(*version)).collect()
+    }
+
+    fn positions<'a>(&'a self, group: &'a str) -> impl Iterator<Item = usize> {
+        let places: &'a BTreeMap<(&'a str, &'a str, &'a str), usize> = &self.places;
+        let from = places.range((group, "", "")..);
+        from.take_while(move |(place, _)| place.0 == group).map(|(_, at)| *at)
+    }
+
+    /// The groups that are served, in Kubernetes' order (which sorts by priority, not by name).
+    pub fn groups(&self) -> Vec<&'static str> {
+        let mut seen = BTreeSet::new();
+        self.kinds.iter().map(|kind| kind.group).filter(|group| seen.insert(*group)).collect()
     }
 }
 
@@ -149,7 +156,7 @@ mod tests {
     #[test]
     fn groups_come_in_the_order_of_kubernetes() {
         let groups = Catalogue::default().groups();
-        let place = |group: &str| groups.iter().position(|(one, _)| *one == group);
+        let place = |group: &str| groups.iter().position(|one| *one == group);
         let wanted = [
             "",
             "apps",

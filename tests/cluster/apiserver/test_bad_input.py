@@ -1,10 +1,19 @@
 """Hostile input gets a Status, and the server goes on. Every attack here has a hard bound."""
 
+import json
+import os
+import re
+import ssl
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPSConnection
+from pathlib import Path
 
 import pytest
 
 from apiserver.support import allow, define, definition, hooked, named, refused, token, webhook
+from harness import eventually
 
 CUBIC = "{0}.all(a, {0}.all(b, {0}.all(c, a + b + c != -1)))"
 
@@ -97,16 +106,45 @@ def test_a_patch_that_explodes(bare):
     assert blobs.get("b") == before
 
 
-def test_discovery_of_many_definitions(bare):
-    for number in range(200):
-        bare.customresourcedefinitions.create(
-            definition(f"K{number}", {"type": "object"}, f"g{number // 4}.test")
-        )
-    bare.customresourcedefinitions.wait_condition("k199s.g49.test", "Established")
+def test_discovery_of_many_definitions(servers):
+    """The default is past the number of caches that are filled before their first use."""
+    count = int(os.environ.get("KIJABI_DEFINITIONS", 600))
+    api = servers.apiserver()
+    names = [(f"K{number}", f"g{number // 4:06}.test") for number in range(count)]
+    create_all(api, api.customresourcedefinitions, [definition(k, {"type": "object"}, g) for k, g in names])
+    kind, group = names[-1]
     accept = {"Accept": "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"}
-    response = bare.request("GET", "/apis", headers=accept)
-    groups = [group for group in response.json()["items"] if group["metadata"]["name"].endswith(".test")]
-    assert sum(len(group["versions"][0]["resources"]) for group in groups) == 200
-    cached = bare.request("GET", "/apis", headers=accept | {"If-None-Match": response.headers["ETag"]})
-    assert cached.status_code == 304
-    bare.k199s.create(named("served"))
+
+    def complete():
+        response = api.request("GET", "/apis", headers=accept)
+        groups = [one for one in response.json()["items"] if one["metadata"]["name"].endswith(".test")]
+        return sum(len(one["versions"][0]["resources"]) for one in groups) == count and response
+
+    eventually(lambda: api.get(f"/apis/{group}/v1"), timeout=300)
+    etag = eventually(complete, timeout=300).headers["ETag"]
+    assert api.request("GET", "/apis", headers=accept | {"If-None-Match": etag}).status_code == 304
+
+    url = api.get("/openapi/v3")["paths"][f"apis/{group}/v1"]["serverRelativeURL"]
+    assert any(name.endswith(f".v1.{kind}") for name in api.get(url)["components"]["schemas"])
+    assert "io.k8s.api.core.v1.Pod" in api.get("/openapi/v2")["definitions"]
+    path = f"/apis/{group}/v1/namespaces/default/{kind.lower()}s"
+    api.request("POST", path, json=named("served", apiVersion=f"{group}/v1", kind=kind))
+    assert len(api.get(path)["items"]) == 1
+    print(*re.findall("Vm(?:HWM|RSS).*", Path(f"/proc/{api.process.pid}/status").read_text()))
+
+
+def create_all(api, resource, objects, lanes=8):
+    """Uses plain connections, because `requests` would be the bottleneck."""
+    context = ssl.create_default_context(cafile=api.ca)
+    context.load_cert_chain(*api.session.cert)
+
+    def lane(first):
+        with closing(HTTPSConnection(api.server.removeprefix("https://"), context=context)) as connection:
+            for one in objects[first::lanes]:
+                connection.request("POST", resource.path(), json.dumps(one), {"Content-Type": "application/json"})
+                response = connection.getresponse()
+                text = response.read()
+                assert response.status == 201, text
+
+    with ThreadPoolExecutor(lanes) as pool:
+        list(pool.map(lane, range(lanes)))

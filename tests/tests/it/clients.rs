@@ -85,7 +85,7 @@ fn explain(kubectl: &Kubectl) {
     let strategy = kubectl.ok("explain deployment.spec.strategy");
     assert!(strategy.contains("rollingUpdate"), "{strategy}");
     let image = kubectl.ok("explain pod.spec.containers.image");
-    assert!(image.contains("image") && image.contains("string"), "{image}");
+    assert!(image.contains("Container image name") && image.contains("string"), "{image}");
     assert!(kubectl.fails("explain pod.spec.nonsense").contains("nonsense"));
     let resources = kubectl.ok("api-resources --no-headers");
     for resource in ["pods", "deployments", "endpointslices", "leases"] {

@@ -32,10 +32,11 @@ impl DefaultClasses {
 
 impl View for DefaultClasses {
     fn replace(&self, objects: &[(&str, Value)]) {
-        self.0.write().clear();
+        let fresh = Self::default();
         for (name, object) in objects {
-            self.change(name, Some(object));
+            fresh.change(name, Some(object));
         }
+        *self.0.write() = fresh.0.into_inner();
     }
 
     fn change(&self, place: &str, object: Option<&Value>) {

@@ -121,7 +121,16 @@ impl<'a> Question<'a> {
                     && place(other) != place(kind)
                     && (subresource.is_empty() || other.subresource(subresource).is_some())
             };
-            self.objects.kinds().kinds().iter().filter(is_other).cloned().collect()
+            let all = self.objects.kinds();
+            if kind.custom.is_some() {
+                return all.in_group(kind.group).filter(is_other).cloned().collect();
+            }
+            all.kinds()
+                .iter()
+                .take_while(|one| one.custom.is_none())
+                .filter(is_other)
+                .cloned()
+                .collect()
         })
     }
 

@@ -9,6 +9,7 @@ mod entry;
 mod feed;
 mod frames;
 mod interest;
+mod node_index;
 mod selection;
 mod state;
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use kijabi_meta::selector::{FieldSelector, FieldTerm, LabelSelector};
 
 use super::Entry;
+use super::node_index::NODE_NAME;
 
 /// A namespace and two selectors.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +29,12 @@ impl Selection {
     /// One object.
     pub fn named(namespace: &str, name: &str) -> Self {
         let term = FieldTerm { field: "metadata.name".into(), value: name.into(), negated: false };
+        Self { fields: FieldSelector { terms: vec![term] }, ..Self::all_in(namespace) }
+    }
+
+    /// The objects of a node.
+    pub fn on_node(namespace: &str, node: &str) -> Self {
+        let term = FieldTerm { field: NODE_NAME.into(), value: node.into(), negated: false };
         Self { fields: FieldSelector { terms: vec![term] }, ..Self::all_in(namespace) }
     }
 

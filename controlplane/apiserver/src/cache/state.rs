@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use kijabi_base::clock::{self, Instant};
 
 use super::frames::{Framed, Frames};
+use super::node_index::NodeIndex;
 use super::{Entry, Selection, Snapshot};
 use crate::limits::{CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_BYTES_MAX, CACHE_WINDOW_EVENTS_MAX};
 use crate::storage::{Revision, StoreError};
@@ -110,6 +111,7 @@ pub(super) struct TooOld {
 #[derive(Debug, Default)]
 pub(super) struct State {
     objects: BTreeMap<Box<str>, Arc<Entry>>,
+    by_node: NodeIndex,
     /// Objects that are there but cannot be read, and why.
     unreadable: BTreeMap<Box<str>, StoreError>,
     window: VecDeque<Arc<Event>>,
@@ -127,7 +129,10 @@ impl State {
         let mut state = Self { floor: revision, revision, ..Self::default() };
         for Arrival { place, now, .. } in listed {
             match now {
-                Ok(Some(entry)) => drop(state.objects.insert(place, Arc::new(entry))),
+                Ok(Some(entry)) => {
+                    state.by_node.update(None, Some(&entry));
+                    state.objects.insert(place, Arc::new(entry));
+                }
                 Ok(None) => {}
                 Err(error) => drop(state.unreadable.insert(place, error)),
             }
@@ -142,7 +147,7 @@ impl State {
             let now = match now {
                 Ok(now) => now.map(Arc::new),
                 Err(error) => {
-                    self.objects.remove(&place);
+                    self.by_node.update(self.objects.remove(&place).as_deref(), None);
                     self.unreadable.insert(place, error);
                     self.cut_off(revision);
                     continue;
@@ -152,6 +157,7 @@ impl State {
                 Some(now) => self.objects.insert(place, Arc::clone(now)),
                 None => self.objects.remove(&place),
             };
+            self.by_node.update(before.as_deref(), now.as_deref());
             let event = Arc::new(Event::new(revision, now, before));
             self.window_bytes += event.bytes();
             self.framed.push(&event);
@@ -252,11 +258,17 @@ impl State {
         if let Some((_, error)) = within(&self.unreadable, &selection.namespace).next() {
             return Err(error.clone());
         }
-        let entries = within(&self.objects, &selection.namespace)
-            .map(|(_, entry)| entry)
-            .filter(|entry| selection.matches(entry))
-            .cloned()
-            .collect();
+        let is_selected = |entry: &&Arc<Entry>| selection.matches(entry);
+        let entries = if let Some(places) = self.by_node.candidates(selection) {
+            places
+                .filter_map(|place| self.objects.get(place))
+                .filter(is_selected)
+                .cloned()
+                .collect()
+        } else {
+            let all = within(&self.objects, &selection.namespace).map(|(_, entry)| entry);
+            all.filter(is_selected).cloned().collect()
+        };
         Ok(Snapshot { entries, revision })
     }
 

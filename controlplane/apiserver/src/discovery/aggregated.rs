@@ -3,53 +3,53 @@
 //! Owns: their form. Must not know: Accept. A newcomer's trap: a `responseKind` leaves group and
 //! version empty when they are the resource's own.
 
-use kijabi_meta::catalogue::Catalogue;
+use std::cmp::Reverse;
+
 use kijabi_meta::kind::{Kind, Subresource};
 use serde_json::{Value, json};
 
-use super::Form;
+use super::{Form, json_array, plain, remote};
+use crate::derived::Apis;
+
+/// In this list all of the server's own groups have this priority, and are sorted by name.
+const OWN_PRIORITY: i64 = 1_000;
 
 /// The document at `/api`: the core group, which has no name.
-pub(super) fn core(kinds: &Catalogue, form: Form) -> Value {
-    list(kinds, form, true)
+pub(super) fn core(apis: &Apis, form: Form) -> String {
+    list(apis, form, &[""])
 }
 
-/// The document at `/apis`: the other groups, by name.
-pub(super) fn groups(kinds: &Catalogue, form: Form) -> Value {
-    list(kinds, form, false)
+/// The document at `/apis`: the other groups.
+pub(super) fn groups(apis: &Apis, form: Form) -> String {
+    let mut names = plain::group_names(apis);
+    names.sort_by_cached_key(|group| {
+        let is_own = apis.kinds.in_group(group).next().is_some();
+        let priority = remote::group_priority(&apis.remote, group).filter(|_| !is_own);
+        (Reverse(priority.unwrap_or(OWN_PRIORITY)), *group)
+    });
+    list(apis, form, &names)
 }
 
-fn list(kinds: &Catalogue, form: Form, core: bool) -> Value {
-    let mut chosen: Vec<_> =
-        kinds.groups().into_iter().filter(|(group, _)| group.is_empty() == core).collect();
-    chosen.sort_by_key(|(group, _)| *group);
-    let items: Vec<Value> = chosen
-        .into_iter()
-        .map(|(group, versions)| {
-            let versions: Vec<Value> =
-                versions.into_iter().map(|v| version_item(kinds, group, v)).collect();
-            let metadata = if core { json!({}) } else { json!({"name": group}) };
-            json!({"metadata": metadata, "versions": versions})
-        })
-        .collect();
-    json!({
-        "kind": "APIGroupDiscoveryList",
-        "apiVersion": form.api_version(),
-        "metadata": {},
-        "items": items,
-    })
+fn list(apis: &Apis, form: Form, groups: &[&str]) -> String {
+    let (version, items) =
+        (form.api_version(), json_array(groups.iter().map(|group| item(apis, group))));
+    format!(
+        r#"{{"kind":"APIGroupDiscoveryList","apiVersion":"{version}","metadata":{{}},"items":{items}}}"#
+    )
 }
 
-fn version_item(kinds: &Catalogue, group: &str, version: &str) -> Value {
-    let mut own: Vec<&Kind> = kinds
-        .kinds()
-        .iter()
-        .map(|kind| &**kind)
-        .filter(|k| k.group == group && k.version == version)
-        .collect();
-    own.sort_by_key(|kind| kind.plural);
-    let resources: Vec<Value> = own.into_iter().map(resource).collect();
-    json!({"version": version, "freshness": "Current", "resources": resources})
+fn item(apis: &Apis, group: &str) -> Value {
+    let remote = remote::versions(&apis.remote, group);
+    let mut own = apis.kinds.versions(group);
+    own.retain(|version| remote.iter().all(|one| one.version != *version));
+    let own = own.into_iter().map(|version| {
+        let kinds = apis.kinds.in_group(group).filter(|kind| kind.version == version);
+        let resources: Value = kinds.map(|kind| resource(kind)).collect();
+        json!({"version": version, "freshness": "Current", "resources": resources})
+    });
+    let versions: Value = own.chain(remote.iter().map(|one| one.item())).collect();
+    let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
+    json!({"metadata": metadata, "versions": versions})
 }
 
 fn resource(kind: &Kind) -> Value {

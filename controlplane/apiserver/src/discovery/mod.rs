@@ -10,147 +10,107 @@ mod plain;
 mod priority;
 mod remote;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH, VARY};
+use bytes::Bytes;
+use http::header::{ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{StatusCode, header};
-use kijabi_meta::catalogue::Catalogue;
-use parking_lot::RwLock;
 use serde_json::Value;
 
-use crate::catalogue::Derived;
+use crate::derived::{Apis, Derived};
 use crate::exchange::{self, Response};
+use crate::status::ApiError;
 
 pub use accept::Form;
 pub(crate) use priority::priority;
 pub use remote::RemoteVersion;
 
-/// The documents of the kinds that are served.
-#[derive(Debug)]
+/// The documents of the kinds that are served. Those at `/api` and `/apis` are cached, by [`Form`].
+#[derive(Debug, Default)]
 pub struct Discovery {
     server_address: String,
-    documents: Derived<Documents>,
-    merged: RwLock<Option<Merged>>,
+    core: [Derived<Document>; 3],
+    groups: [Derived<Document>; 3],
 }
 
-/// The documents with the groups of other servers, and what they were made of.
-#[derive(Debug)]
-struct Merged {
-    own: Arc<Documents>,
-    remote: Arc<Vec<RemoteVersion>>,
-    documents: Arc<Documents>,
-}
-
-#[derive(Debug)]
-struct Documents {
-    plain: BTreeMap<String, Value>,
-    aggregated: BTreeMap<(&'static str, Form), Document>,
-}
-
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Document {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     etag: HeaderValue,
 }
 
 impl Discovery {
     /// The documents of a server that others reach at `server_address` (`host:port`).
     pub fn new(server_address: &str) -> Self {
-        Self {
-            server_address: server_address.into(),
-            documents: Derived::default(),
-            merged: RwLock::default(),
-        }
-    }
-
-    fn documents(
-        &self,
-        kinds: &Arc<Catalogue>,
-        remote: &Arc<Vec<RemoteVersion>>,
-    ) -> Arc<Documents> {
-        let own = self.own_documents(kinds);
-        if remote.is_empty() {
-            return own;
-        }
-        if let Some(merged) = &*self.merged.read()
-            && Arc::ptr_eq(&merged.own, &own)
-            && Arc::ptr_eq(&merged.remote, remote)
-        {
-            return merged.documents.clone();
-        }
-        let documents = Arc::new(remote::merged(&own, remote, kinds));
-        let merged = Merged { own, remote: remote.clone(), documents: documents.clone() };
-        *self.merged.write() = Some(merged);
-        documents
-    }
-
-    fn own_documents(&self, kinds: &Arc<Catalogue>) -> Arc<Documents> {
-        self.documents.of(kinds, |_| {
-            let mut all = BTreeMap::new();
-            for form in [Form::AggregatedV2, Form::AggregatedV2Beta1] {
-                all.insert(("/api", form), document(&aggregated::core(kinds, form)));
-                all.insert(("/apis", form), document(&aggregated::groups(kinds, form)));
-            }
-            Documents { plain: plain::documents(kinds, &self.server_address), aggregated: all }
-        })
+        Self { server_address: server_address.into(), ..Self::default() }
     }
 
     /// The paths of all documents.
-    pub fn paths(&self, kinds: &Arc<Catalogue>, remote: &Arc<Vec<RemoteVersion>>) -> Vec<String> {
-        self.documents(kinds, remote).plain.keys().cloned().collect()
+    pub(crate) fn paths(apis: &Apis) -> Vec<String> {
+        let mut paths = vec!["/api".to_owned(), "/api/v1".to_owned(), "/apis".to_owned()];
+        for group in plain::group_names(apis) {
+            paths.push(format!("/apis/{group}"));
+            let versions = apis.kinds.versions(group).into_iter();
+            paths.extend(versions.map(|version| format!("/apis/{group}/{version}")));
+        }
+        paths
     }
 
-    /// The answer at `path`, if there is a document. `remote` is what other servers answer for.
-    pub fn answer(
+    /// The answer at `path`, if there is a document.
+    pub(crate) async fn answer(
         &self,
-        kinds: &Arc<Catalogue>,
-        remote: &Arc<Vec<RemoteVersion>>,
+        apis: &Apis,
         path: &str,
         headers: &HeaderMap,
-    ) -> Option<Response> {
-        if !path.starts_with("/api") {
-            return None;
-        }
-        let documents = self.documents(kinds, remote);
-        let found = documents.plain.get(path)?;
-        if !matches!(path, "/api" | "/apis") {
-            return Some(exchange::json(StatusCode::OK, found));
-        }
-        let accepted = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
-        let form = accept::form(accepted);
-        let at = if path == "/api" { "/api" } else { "/apis" };
-        let Some(document) = documents.aggregated.get(&(at, form)) else {
-            let mut response = exchange::json(StatusCode::OK, found);
-            response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
-            return Some(response);
+    ) -> Result<Option<Response>, ApiError> {
+        let found = match path.split('/').skip(1).collect::<Vec<_>>()[..] {
+            ["api" | "apis"] => return self.root(apis, path == "/api", headers).await.map(Some),
+            ["apis", "", ..] => None,
+            ["api", version] => plain::resources(&apis.kinds, "", version),
+            ["apis", group] => plain::group(apis, group),
+            ["apis", group, version] => plain::resources(&apis.kinds, group, version),
+            _ => None,
         };
-        Some(aggregated_answer(document, form, headers))
+        Ok(found.map(|found| exchange::json(StatusCode::OK, &found)))
+    }
+
+    async fn root(
+        &self,
+        apis: &Apis,
+        is_core: bool,
+        headers: &HeaderMap,
+    ) -> Result<Response, ApiError> {
+        let accepted = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
+        let (form, address) = (accept::form(accepted), self.server_address.clone());
+        let make = move |apis: &Apis, _| {
+            let text = match (form, is_core) {
+                (Form::Plain, true) => plain::core(&apis.kinds, &address).to_string(),
+                (Form::Plain, false) => plain::groups(apis),
+                (_, true) => aggregated::core(apis, form),
+                (_, false) => aggregated::groups(apis, form),
+            };
+            Document { etag: etag_of(text.as_bytes()), bytes: text.into() }
+        };
+        let cached = if is_core { &self.core } else { &self.groups };
+        let Document { bytes, etag } = cached[form as usize].of(apis, make).await?;
+        let mut response = if headers.get(IF_NONE_MATCH) == Some(&etag) {
+            exchange::with_type(StatusCode::NOT_MODIFIED, form.content_type(), Bytes::new())
+        } else {
+            exchange::with_type(StatusCode::OK, form.content_type(), bytes)
+        };
+        response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+        if form != Form::Plain {
+            response.headers_mut().insert(ETAG, etag);
+        }
+        Ok(response)
     }
 }
 
-fn aggregated_answer(document: &Document, form: Form, headers: &HeaderMap) -> Response {
-    let known = headers.get(IF_NONE_MATCH).is_some_and(|known| known == document.etag);
-    let mut response = if known {
-        exchange::with_type(StatusCode::NOT_MODIFIED, "", Vec::new())
-    } else {
-        exchange::with_type(StatusCode::OK, "", document.bytes.clone())
-    };
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(form.content_type()));
-    headers.insert(VARY, HeaderValue::from_static("Accept"));
-    headers.insert(ETAG, document.etag.clone());
-    response
-}
-
-fn document(value: &Value) -> Document {
-    let bytes = serde_json::to_vec(value).expect("a JSON value always has a JSON form");
-    let etag = etag_of(&bytes);
-    Document { bytes, etag }
+/// A JSON array, written item by item: as one `Value` it would take many times the memory.
+fn json_array(items: impl Iterator<Item = Value>) -> String {
+    format!("[{}]", items.map(|item| item.to_string()).collect::<Vec<_>>().join(","))
 }
 
 /// A quoted upper-case SHA-512, the form upstream's ETags have.
-pub fn etag_of(bytes: &[u8]) -> HeaderValue {
+fn etag_of(bytes: &[u8]) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{}\"", kijabi_meta::openapi::hash(bytes)))
         .expect("hexadecimal digits are plain ASCII")
 }
@@ -164,12 +124,12 @@ mod tests {
 
     const V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-    fn ask(path: &str, pairs: &[(header::HeaderName, &str)]) -> Option<Response> {
+    async fn ask(path: &str, pairs: &[(header::HeaderName, &str)]) -> Option<Response> {
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.insert(name, HeaderValue::from_str(value).unwrap());
         }
-        Discovery::new("192.0.2.2:6443").answer(&Arc::default(), &Arc::default(), path, &headers)
+        Discovery::new("192.0.2.2:6443").answer(&Apis::default(), path, &headers).await.unwrap()
     }
 
     async fn body(response: Response) -> Value {
@@ -179,27 +139,28 @@ mod tests {
 
     #[tokio::test]
     async fn plain_documents_list_what_the_table_serves() {
-        let api = body(ask("/api", &[]).unwrap()).await;
+        let api = body(ask("/api", &[]).await.unwrap()).await;
         assert_eq!(api["versions"], json!(["v1"]));
-        let apis = body(ask("/apis", &[]).unwrap()).await;
+        let apis = body(ask("/apis", &[]).await.unwrap()).await;
         assert_eq!(apis["groups"][0]["name"], "apiregistration.k8s.io");
-        let apps = body(ask("/apis/apps/v1", &[]).unwrap()).await;
+        let apps = body(ask("/apis/apps/v1", &[]).await.unwrap()).await;
         let names: Vec<_> =
             apps["resources"].as_array().unwrap().iter().map(|r| &r["name"]).collect();
         assert!(names.contains(&&json!("deployments/scale")), "{names:?}");
-        assert!(ask("/apis/nope", &[]).is_none());
-        assert!(ask("/api/v2", &[]).is_none());
+        assert!(ask("/apis/nope", &[]).await.is_none());
+        assert!(ask("/api/v2", &[]).await.is_none());
     }
 
     #[tokio::test]
     async fn an_aggregated_document_is_sent_once_and_then_known() {
         let accept = format!("{V2},application/json");
-        let first = ask("/apis", &[(header::ACCEPT, &accept)]).unwrap();
-        assert_eq!(first.headers()[CONTENT_TYPE], V2);
+        let first = ask("/apis", &[(header::ACCEPT, &accept)]).await.unwrap();
+        assert_eq!(first.headers()[header::CONTENT_TYPE], V2);
         let etag = first.headers()[ETAG].to_str().unwrap().to_owned();
         let all = body(first).await;
         assert_eq!(all["kind"], "APIGroupDiscoveryList");
-        let again = ask("/apis", &[(header::ACCEPT, &accept), (IF_NONE_MATCH, &etag)]).unwrap();
+        let again =
+            ask("/apis", &[(header::ACCEPT, &accept), (IF_NONE_MATCH, &etag)]).await.unwrap();
         assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     }
 }

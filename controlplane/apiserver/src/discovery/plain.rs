@@ -3,76 +3,78 @@
 //! Owns: their form. Must not know: Accept. A newcomer's trap: `/api` has no `apiVersion`, the
 //! others have; old clients of the core group expect it that way.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kijabi_meta::catalogue::Catalogue;
-use kijabi_meta::kind::{Kind, KindRef, Subresource};
+use kijabi_meta::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-pub(super) fn documents(kinds: &Catalogue, server_address: &str) -> BTreeMap<String, Value> {
-    let mut all = BTreeMap::new();
-    let mut listed = Vec::new();
-    let groups = kinds.groups();
-    for (group, versions) in &groups {
-        let group = *group;
-        for version in versions {
-            let of_version = |kind: &&KindRef| kind.group == group && kind.version == *version;
-            let of_version = kinds.kinds().iter().filter(of_version);
-            let (custom, own): (Vec<_>, Vec<_>) =
-                of_version.partition(|kind| kind.custom.is_some());
-            let mut resources: Vec<Value> =
-                own.into_iter().flat_map(|kind| entries(kind)).collect();
-            resources.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
-            // Those of custom resources stand behind their own resource.
-            resources.extend(custom.into_iter().flat_map(|kind| entries(kind)));
-            let path = if group.is_empty() {
-                format!("/api/{version}")
-            } else {
-                format!("/apis/{group}/{version}")
-            };
-            all.insert(path, resource_list(group, version, resources));
-        }
-        if !group.is_empty() {
-            let document = group_document(group, versions);
-            all.insert(format!("/apis/{group}"), with_kind(&document));
-            listed.push(document);
-        }
-    }
-    all.insert(
-        "/apis".into(),
-        json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": listed}),
-    );
-    all.insert("/api".into(), core_versions(&groups, server_address));
-    all
-}
+use super::{json_array, priority, remote};
+use crate::derived::Apis;
 
-fn core_versions(groups: &[(&str, Vec<&str>)], server_address: &str) -> Value {
-    let core = groups.iter().filter(|(group, _)| group.is_empty());
-    let versions: Vec<_> = core.flat_map(|(_, versions)| versions).collect();
+/// The document at `/api`.
+pub(super) fn core(kinds: &Catalogue, server_address: &str) -> Value {
     json!({
         "kind": "APIVersions",
-        "versions": versions,
+        "versions": kinds.versions(""),
         "serverAddressByClientCIDRs": [
             {"clientCIDR": "0.0.0.0/0", "serverAddress": server_address}
         ],
     })
 }
 
-fn group_document(group: &str, versions: &[&str]) -> Value {
-    let version =
-        |version: &&str| json!({"groupVersion": format!("{group}/{version}"), "version": version});
-    let all: Vec<Value> = versions.iter().map(version).collect();
-    json!({"name": group, "versions": all, "preferredVersion": all[0]})
+/// The document at `/apis`.
+pub(super) fn groups(apis: &Apis) -> String {
+    let groups =
+        json_array(group_names(apis).into_iter().filter_map(|name| group_entry(apis, name)));
+    format!(r#"{{"kind":"APIGroupList","apiVersion":"v1","groups":{groups}}}"#)
 }
 
-fn with_kind(group: &Value) -> Value {
-    let mut document = group.clone();
+/// All groups but the core one; those of other servers are placed by their priority.
+pub(super) fn group_names(apis: &Apis) -> Vec<&str> {
+    let own = |group: &str| apis.kinds.in_group(group).next().map(|kind| priority(kind).0);
+    let of = |group: &str| remote::group_priority(&apis.remote, group).or_else(|| own(group));
+    let mut names: Vec<&str> = apis.kinds.groups();
+    names.retain(|group| !group.is_empty());
+    let others: BTreeSet<&str> = apis.remote.iter().map(|one| one.group.as_str()).collect();
+    for group in others.into_iter().filter(|group| own(group).is_none()) {
+        let priority = of(group);
+        let at = names.iter().position(|other| of(other) < priority);
+        names.insert(at.unwrap_or(names.len()), group);
+    }
+    names
+}
+
+/// The document at `/apis/GROUP`.
+pub(super) fn group(apis: &Apis, name: &str) -> Option<Value> {
+    let mut document = group_entry(apis, name)?;
     document["kind"] = "APIGroup".into();
     document["apiVersion"] = "v1".into();
-    document
+    Some(document)
+}
+
+fn group_entry(apis: &Apis, group: &str) -> Option<Value> {
+    let own: Vec<&str> = apis.kinds.versions(group);
+    let remote = remote::versions(&apis.remote, group).into_iter().map(|one| one.version.as_str());
+    let versions = own.iter().copied().chain(remote.filter(|version| !own.contains(version)));
+    let all: Vec<Value> = versions
+        .map(|version| json!({"groupVersion": format!("{group}/{version}"), "version": version}))
+        .collect();
+    Some(json!({"name": group, "versions": all, "preferredVersion": all.first()?}))
+}
+
+/// The document at `/apis/GROUP/VERSION` or `/api/VERSION`.
+pub(super) fn resources(kinds: &Catalogue, group: &str, version: &str) -> Option<Value> {
+    let of_version = kinds.in_group(group).filter(|kind| kind.version == version);
+    let (custom, own): (Vec<_>, Vec<_>) = of_version.partition(|kind| kind.custom.is_some());
+    let mut resources: Vec<Value> = own.into_iter().flat_map(|kind| entries(kind)).collect();
+    resources.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+    // Subresources of custom resources keep their order.
+    resources.extend(custom.into_iter().flat_map(|kind| entries(kind)));
+    (!resources.is_empty()).then(|| resource_list(group, version, resources))
 }
 
 fn resource_list(group: &str, version: &str, resources: Vec<Value>) -> Value {

@@ -17,6 +17,7 @@ pub(crate) fn priority(kind: &Kind) -> (i64, i64) {
     let of_group = match group {
         "" => return (18_000, 1),
         "metrics.k8s.io" => return (100, 100),
+        "apiregistration.k8s.io" => 18_000,
         "apps" => 17_800,
         "events.k8s.io" => 17_750,
         "authentication.k8s.io" => 17_700,

@@ -4,21 +4,14 @@
 //! server cannot be reached is shown as stale, so that clients can tell what they may be missing.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
-use kijabi_meta::catalogue::Catalogue;
 use serde_json::{Value, json};
-
-use super::{Documents, Form, document, priority};
-
-/// The priority of this server's own groups in the aggregated list.
-const OWN_PRIORITY: i64 = 1_000;
 
 /// A version of a group that another server answers for.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RemoteVersion {
-    group: String,
-    version: String,
+    pub(super) group: String,
+    pub(super) version: String,
     /// Of the group among groups, and of the version in its group.
     pub(crate) priority: (i64, i64),
     /// What its server says of its resources, as in an `APIResourceList`.
@@ -60,7 +53,7 @@ impl RemoteVersion {
     }
 
     /// The same for the aggregated document.
-    fn item(&self) -> Value {
+    pub(super) fn item(&self) -> Value {
         let mut all: Vec<Value> = Vec::new();
         let list = self.resources.as_array().into_iter().flatten();
         for one in list {
@@ -99,109 +92,26 @@ impl RemoteVersion {
     }
 }
 
-/// Groups of other servers with their versions, the preferred one first.
-type Groups<'a> = BTreeMap<&'a str, Vec<&'a RemoteVersion>>;
-
-/// The documents with the groups of other servers.
-pub(super) fn merged(own: &Documents, remote: &[RemoteVersion], kinds: &Catalogue) -> Documents {
-    let mut by_group = Groups::new();
-    for one in remote.iter().filter(|one| !one.group.is_empty()) {
-        by_group.entry(&one.group).or_default().push(one);
-    }
-    for versions in by_group.values_mut() {
-        versions.sort_by_key(|one| Reverse(one.priority.1));
-    }
-    let mut plain = own.plain.clone();
-    if let Some(groups) = plain.get_mut("/apis").and_then(|all| all["groups"].as_array_mut()) {
-        let found = add_groups(groups, &by_group, kinds);
-        plain.extend(found);
-    }
-    let mut aggregated = BTreeMap::new();
-    for form in [Form::AggregatedV2, Form::AggregatedV2Beta1] {
-        for at in ["/api", "/apis"] {
-            let Some(own) = own.aggregated.get(&(at, form)) else { continue };
-            let mut value: Value = serde_json::from_slice(&own.bytes).unwrap_or_default();
-            if let Some(items) = value["items"].as_array_mut().filter(|_| at == "/apis") {
-                for (group, versions) in &by_group {
-                    add(items, group, versions, &by_group);
-                }
-            }
-            aggregated.insert((at, form), document(&value));
-        }
-    }
-    Documents { plain, aggregated }
+/// The versions of a group, the preferred one first. The core group cannot be delegated.
+pub(super) fn versions<'a>(all: &'a [RemoteVersion], group: &str) -> Vec<&'a RemoteVersion> {
+    let mut versions: Vec<_> =
+        all.iter().filter(|one| one.group == group && !group.is_empty()).collect();
+    versions.sort_by_key(|one| Reverse(one.priority.1));
+    versions
 }
 
 /// The priority of a group is the highest that one of its versions gives it.
-fn priority_of(versions: &[&RemoteVersion]) -> i64 {
-    versions.iter().map(|one| one.priority.0).max().unwrap_or_default()
-}
-
-/// Adds the groups to the list at `/apis`, and says what is to be found at their own paths.
-fn add_groups(
-    groups: &mut Vec<Value>,
-    by_group: &Groups<'_>,
-    kinds: &Catalogue,
-) -> BTreeMap<String, Value> {
-    let mut priorities = BTreeMap::new();
-    for kind in kinds.kinds() {
-        priorities.entry(kind.group).or_insert_with(|| priority(kind).0);
-    }
-    priorities.extend(by_group.iter().map(|(group, versions)| (*group, priority_of(versions))));
-    let mut found = BTreeMap::new();
-    for (group, versions) in by_group {
-        let shown = |one: &&RemoteVersion| json!({"groupVersion": format!("{group}/{}", one.version), "version": one.version});
-        let added: Vec<Value> = versions.iter().map(shown).collect();
-        let mut entry = json!({"name": group, "versions": [], "preferredVersion": added[0]});
-        let mut at = groups.iter().position(|one| one["name"] == *group);
-        if let Some(at) = at {
-            entry = groups.remove(at);
-        }
-        if let Some(all) = entry["versions"].as_array_mut() {
-            let is_new = |one: &Value| !all.contains(one);
-            let new: Vec<Value> = added.into_iter().filter(is_new).collect();
-            all.extend(new);
-        }
-        let own = priority_of(versions);
-        let is_behind = |one: &Value| {
-            priorities.get(one["name"].as_str().unwrap_or_default()).is_some_and(|one| *one < own)
-        };
-        at = at.or_else(|| groups.iter().position(is_behind));
-        groups.insert(at.unwrap_or(groups.len()), entry.clone());
-        entry["kind"] = "APIGroup".into();
-        entry["apiVersion"] = "v1".into();
-        found.insert(format!("/apis/{group}"), entry);
-    }
-    found
-}
-
-/// Adds versions to the item of a group, which is made if there is none.
-fn add(items: &mut Vec<Value>, group: &str, versions: &[&RemoteVersion], all: &Groups<'_>) {
-    let new = versions.iter().map(|one| one.item());
-    let known = items.iter_mut().find(|item| item["metadata"]["name"] == group);
-    if let Some(all) = known.and_then(|item| item["versions"].as_array_mut()) {
-        all.retain(|one| !versions.iter().any(|new| one["version"] == new.version.as_str()));
-        all.extend(new);
-        return;
-    }
-    let versions_shown: Vec<Value> = new.collect();
-    // In this list all of the server's own groups have the same priority, and stand by name.
-    let place = |group: &str| {
-        let priority = all.get(group).map_or(OWN_PRIORITY, |versions| priority_of(versions));
-        (Reverse(priority), group.to_owned())
-    };
-    let own = place(group);
-    let is_behind = |item: &Value| place(item["metadata"]["name"].as_str().unwrap_or("")) > own;
-    let at = items.iter().position(is_behind).unwrap_or(items.len());
-    items.insert(at, json!({"metadata": {"name": group}, "versions": versions_shown}));
+pub(super) fn group_priority(all: &[RemoteVersion], group: &str) -> Option<i64> {
+    all.iter().filter(|one| one.group == group).map(|one| one.priority.0).max()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use super::super::Discovery;
+    use super::super::{Form, aggregated, plain};
     use super::*;
+    use crate::derived::Apis;
 
     #[test]
     fn groups_and_versions_stand_by_their_priority() {
@@ -215,21 +125,19 @@ mod tests {
             version("a.example", "v2", 100, 20),
             version("first.example", "v1", 20_000, 1),
         ];
-        let kinds = Arc::new(Catalogue::default());
-        let own = Discovery::new("here").own_documents(&kinds);
-        let documents = merged(&own, &remote, &kinds);
+        let apis = Apis { kinds: Arc::default(), remote: Arc::new(remote.to_vec()) };
+        let parse = |text: String| text.parse::<Value>().unwrap();
         let names = |list: &Value, pointer: &str| -> Vec<String> {
             let all = list.as_array().unwrap().iter();
             all.map(|one| one.pointer(pointer).unwrap().as_str().unwrap().to_owned()).collect()
         };
-        let groups = names(&documents.plain["/apis"]["groups"], "/name");
+        let groups = names(&parse(plain::groups(&apis))["groups"], "/name");
         assert_eq!(
             (groups[0].as_str(), groups.last().unwrap().as_str()),
             ("first.example", "a.example")
         );
-        assert_eq!(documents.plain["/apis/a.example"]["preferredVersion"]["version"], "v2");
-        let bytes = &documents.aggregated[&("/apis", Form::AggregatedV2)].bytes;
-        let shown: Value = serde_json::from_slice(bytes).unwrap();
+        assert_eq!(plain::group(&apis, "a.example").unwrap()["preferredVersion"]["version"], "v2");
+        let shown = parse(aggregated::groups(&apis, Form::AggregatedV2));
         let groups = names(&shown["items"], "/metadata/name");
         assert_eq!(
             (groups[0].as_str(), groups.last().unwrap().as_str()),

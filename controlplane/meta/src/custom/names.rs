@@ -9,9 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::kind::Subresource;
 
-/// Bytes that all names may take: some 50,000 definitions.
+/// Bytes that all names may take: some 200,000 definitions.
 // Differs from Kubernetes: definitions with further names are not served until the next start.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 64 << 20;
 /// What an entry costs beside its text.
 const ENTRY_BYTES: usize = 32;
 

@@ -26,7 +26,7 @@ pub(super) fn kind(objects: &dyn Objects, wanted: &ParamKind) -> Option<KindRef>
         (kind.group, kind.version, kind.kind) == (&*wanted.group, &*wanted.version, &*wanted.kind)
             && !kind.storage_prefix.is_empty()
     };
-    kinds.kinds().iter().find(is).cloned()
+    kinds.in_group(&wanted.group).find(is).cloned()
 }
 
 /// The objects that a binding names in `paramRef`, for a request in `namespace`.
