@@ -138,6 +138,7 @@ impl EditFields for Value {
 
     fn copy_field(&mut self, key: &str, other: &Value) {
         match other.get(key) {
+            Some(value) if !value.is_null() && self.get(key) == Some(value) => {}
             Some(value) if !value.is_null() => self.put(key, value.clone()),
             _ => self.drop_field(key),
         }

@@ -10,7 +10,7 @@ use super::entries::{self, Entry, Manager};
 use super::merge::{check, merge, remove};
 use super::place::Place;
 use super::set::{PathElement, Set, shown};
-use super::{Rules, Write, record, stripped};
+use super::{Rules, STRIPPED, Write, record};
 use crate::codec::{self, yaml};
 use crate::objectmeta;
 
@@ -169,7 +169,7 @@ impl Request<'_> {
         // The time moves only if the object does.
         let same = equal(live, &object);
         for entry in entries.iter_mut().filter(|one| one.manager == manager) {
-            entry.set = entry.set.difference(&stripped());
+            entry.set.subtract(&STRIPPED);
             if !same {
                 entry.time = Some(self.write.time);
             }

@@ -28,12 +28,11 @@ pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison 
 
 impl Comparison {
     /// Without fields that do not count for the request.
-    pub(super) fn without(self, ignored: &Set) -> Self {
-        Self {
-            removed: self.removed.without_trees(ignored),
-            modified: self.modified.without_trees(ignored),
-            added: self.added.without_trees(ignored),
+    pub(super) fn without(mut self, ignored: &Set) -> Self {
+        for set in [&mut self.removed, &mut self.modified, &mut self.added] {
+            set.remove_trees(ignored);
         }
+        self
     }
 }
 
@@ -131,8 +130,11 @@ impl Walker {
         names.dedup();
         for name in names {
             let (old, new) = (old.and_then(|one| one.get(name)), new.and_then(|one| one.get(name)));
+            if old == new {
+                continue;
+            }
             let inner = place.field(name).0.unwrap_or(Place::Anything);
-            self.at(format!("f:{name}"), |walker| walker.compare(inner, old, new));
+            self.at(["f:", name].concat(), |walker| walker.compare(inner, old, new));
         }
     }
 

@@ -12,6 +12,8 @@ mod place;
 mod set;
 mod unmanaged;
 
+use std::sync::LazyLock;
+
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
@@ -133,17 +135,19 @@ fn record(
 ) {
     let changes = compare(rules.place(), live, object).without(&write.ignored());
     // The managed fields themselves are among what was removed: nobody owns them.
-    let taken = changes.modified.union(&changes.added);
+    let mut set = changes.added;
+    set.extend(changes.modified);
     for entry in entries.iter_mut() {
-        entry.set = entry.set.difference(&taken).difference(&changes.removed);
+        entry.set.subtract(&set);
+        entry.set.subtract(&changes.removed);
     }
     entries.retain(|one| !one.set.is_empty());
-    let set = taken.difference(&stripped());
+    set.subtract(&STRIPPED);
     if !set.is_empty() {
         let manager = write.manager(false);
         match entries.iter_mut().find(|one| one.manager == manager) {
             Some(known) => {
-                known.set = known.set.union(&set);
+                known.set.extend(set);
                 known.time = Some(write.time);
             }
             None => entries.push(Entry {
@@ -158,7 +162,7 @@ fn record(
 }
 
 /// Fields that nobody manages.
-fn stripped() -> Set {
+static STRIPPED: LazyLock<Set> = LazyLock::new(|| {
     let mut set = Set::default();
     for name in ["apiVersion", "kind", "metadata"] {
         set.insert(&[format!("f:{name}")]);
@@ -177,7 +181,7 @@ fn stripped() -> Set {
         set.insert(&["f:metadata".into(), format!("f:{name}")]);
     }
     set
-}
+});
 
 /// If nothing but the times of managed fields differs, keeps the old ones, so that the write is none.
 pub fn keep_times_if_same(object: &mut Value, old: &Value) {

@@ -26,7 +26,10 @@ impl Set {
     /// Adds a path; the empty path is nothing.
     pub(super) fn insert(&mut self, path: &[PathElement]) {
         let Some((first, rest)) = path.split_first() else { return };
-        let entry = self.entries.entry(first.clone()).or_default();
+        let entry = match self.entries.get_mut(first) {
+            Some(entry) => entry,
+            None => self.entries.entry(first.clone()).or_default(),
+        };
         if rest.is_empty() {
             entry.member = true;
         } else {
@@ -60,12 +63,32 @@ impl Set {
 
     pub(super) fn union(&self, other: &Set) -> Set {
         let mut out = self.clone();
-        for (step, entry) in &other.entries {
-            let own = out.entries.entry(step.clone()).or_default();
-            own.member |= entry.member;
-            own.below = own.below.union(&entry.below);
-        }
+        out.extend(other.clone());
         out
+    }
+
+    /// [`Set::union`] in place.
+    pub(super) fn extend(&mut self, other: Set) {
+        if self.entries.is_empty() {
+            *self = other;
+            return;
+        }
+        for (step, entry) in other.entries {
+            let own = self.entries.entry(step).or_default();
+            own.member |= entry.member;
+            own.below.extend(entry.below);
+        }
+    }
+
+    /// [`Set::difference`] in place.
+    pub(super) fn subtract(&mut self, other: &Set) {
+        self.entries.retain(|step, mine| {
+            if let Some(theirs) = other.entries.get(step) {
+                mine.member &= !theirs.member;
+                mine.below.subtract(&theirs.below);
+            }
+            mine.member || !mine.below.is_empty()
+        });
     }
 
     pub(super) fn intersection(&self, other: &Set) -> Set {
@@ -100,22 +123,18 @@ impl Set {
 
     /// Without the paths of `other` and all that is below them.
     pub(super) fn without_trees(&self, other: &Set) -> Set {
-        let mut out = Set::default();
-        for (step, mine) in &self.entries {
-            match other.entries.get(step) {
-                Some(theirs) if theirs.member => {}
-                Some(theirs) => {
-                    let below = mine.below.without_trees(&theirs.below);
-                    if mine.member || !below.is_empty() {
-                        out.entries.insert(step.clone(), Entry { member: mine.member, below });
-                    }
-                }
-                None => {
-                    out.entries.insert(step.clone(), mine.clone());
-                }
-            }
-        }
+        let mut out = self.clone();
+        out.remove_trees(other);
         out
+    }
+
+    /// [`Set::without_trees`] in place.
+    pub(super) fn remove_trees(&mut self, other: &Set) {
+        self.entries.retain(|step, mine| {
+            let Some(theirs) = other.entries.get(step) else { return true };
+            mine.below.remove_trees(&theirs.below);
+            !theirs.member && (mine.member || !mine.below.is_empty())
+        });
     }
 
     /// All paths: first those of this level, then those below.

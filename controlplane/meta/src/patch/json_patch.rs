@@ -32,7 +32,7 @@ pub(super) fn apply(object: Value, patch: &[u8], lenient: bool) -> Result<Patche
     for operation in operations {
         run(&mut object, operation, &mut copied)?;
     }
-    Ok(Patched { object, strict, shown: None })
+    Ok(Patched { object, strict })
 }
 
 fn read(patch: &[u8], lenient: bool) -> Result<(Vec<Operation>, Vec<String>), String> {

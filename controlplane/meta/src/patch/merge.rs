@@ -16,7 +16,7 @@ pub(super) fn apply(object: Value, patch: &[u8], lenient: bool) -> Result<Patche
     })?;
     let mut object = object;
     merge(&mut object, patch);
-    Ok(Patched { object, strict, shown: None })
+    Ok(Patched { object, strict })
 }
 
 /// Merges a patch into a value.

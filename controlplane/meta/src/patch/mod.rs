@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::codec::json::{self, Node};
 use crate::codec::{self, Decoded};
+use crate::objectmeta;
 use crate::schema::Type;
 
 /// Operations in one JSON patch.
@@ -66,8 +67,6 @@ pub struct Patched {
     pub object: Value,
     /// Unknown and duplicate fields in the patch itself.
     pub strict: Vec<String>,
-    /// What a refusal shows: for strategic patches the patch, else the patched object.
-    shown: Option<String>,
 }
 
 /// Applies a patch to an object in normal form. `lenient` is for `fieldValidation=Ignore`.
@@ -93,22 +92,42 @@ pub fn applied(
     target: &'static Type,
     lenient: bool,
 ) -> Result<Decoded, PatchError> {
-    let Patched { object: patched, mut strict, shown } =
+    let Patched { object: mut patched, mut strict } =
         apply(kind, object.clone(), patch, target, lenient)?;
+    // Large parts that the patch left alone are in normal form already.
+    let parts = ["spec", "status"].map(|name| (name, take_unchanged(&mut patched, object, name)));
+    let managed = patched
+        .get_mut("metadata")
+        .and_then(|metadata| take_unchanged(metadata, &object["metadata"], "managedFields"));
     match codec::normal(patched, target) {
         Ok(mut decoded) => {
+            for (name, part) in parts {
+                if let Some(part) = part {
+                    decoded.object[name] = part;
+                }
+            }
+            if let Some(managed) = managed {
+                objectmeta::set(&mut decoded.object, "managedFields", managed);
+            }
             strict.append(&mut decoded.strict);
             Ok(Decoded { object: decoded.object, strict })
         }
         Err(why) => {
-            // Only a refusal shows the patched object, so only then is it written out, made anew.
-            let value = match shown {
-                Some(shown) => shown,
-                None => apply(kind, object.clone(), patch, target, lenient)?.object.to_string(),
+            // Only an error shows the patch or its result, so they are computed again here.
+            let value = if kind == PatchFormat::Strategic {
+                go_value(&read_object(patch).map_err(PatchError::BadRequest)?.0)
+            } else {
+                apply(kind, object.clone(), patch, target, lenient)?.object.to_string()
             };
             Err(PatchError::Invalid { value, why })
         }
     }
+}
+
+/// Removes and returns a field that has the same value in `before`.
+fn take_unchanged(patched: &mut Value, before: &Value, name: &str) -> Option<Value> {
+    let fields = patched.as_object_mut()?;
+    if fields.get(name) == before.get(name) { fields.remove(name) } else { None }
 }
 
 /// The error that `fieldValidation=Strict` makes of unknown and duplicate fields of a patch.

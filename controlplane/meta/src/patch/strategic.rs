@@ -24,12 +24,11 @@ type Result<T> = std::result::Result<T, PatchError>;
 
 pub(super) fn apply(object: Value, patch: &[u8], target: &'static Type) -> Result<Patched> {
     let (patch, strict) = read_object(patch).map_err(PatchError::BadRequest)?;
-    let shown = go_value(&patch);
     let (Value::Object(object), Value::Object(patch)) = (object, patch) else {
         return Err(PatchError::BadRequest("invalid JSON document".into()));
     };
     let object = Value::Object(merge_fields(object, patch, Place::Structure(target))?);
-    Ok(Patched { object, strict, shown: Some(shown) })
+    Ok(Patched { object, strict })
 }
 
 /// What the schema says of the object being merged.
