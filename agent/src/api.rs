@@ -17,7 +17,8 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::Cache;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::runtime::watcher;
+use kube::core::{Request, Resource as _};
+use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::Value;
 
 use crate::node::is_reason;
@@ -112,8 +113,13 @@ pub trait ObjectSource: Send + Sync + 'static {
         account: &str,
         request: &TokenRequest,
     ) -> Result<TokenRequestStatus, ApiError>;
-    /// Changes a pod's status (strategic merge patch).
-    async fn patch_pod_status(&self, ns: &str, name: &str, patch: &Value) -> Result<Pod, ApiError>;
+    /// Changes a pod's status (strategic merge patch); returns its new resourceVersion.
+    async fn patch_pod_status(
+        &self,
+        ns: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<String, ApiError>;
     /// Removes a pod at once, if it still has this uid.
     async fn delete_pod(&self, ns: &str, name: &str, uid: &str) -> Result<(), ApiError>;
     /// Records an event.
@@ -136,6 +142,18 @@ impl Kube {
     }
 }
 
+/// What is decoded of the response to a write.
+#[derive(serde::Deserialize)]
+struct Written {
+    metadata: WrittenMetadata,
+}
+
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct WrittenMetadata {
+    resource_version: String,
+}
+
 /// Waits a little after an error, so that an API that is down is not asked without pause.
 fn retrying<S, T>(stream: S) -> impl futures::Stream<Item = Result<T, watcher::Error>> + Send
 where
@@ -156,7 +174,9 @@ where
 impl ObjectSource for Kube {
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange> {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
-        let stream = retrying(watcher::watcher(Api::<Pod>::all(self.client.clone()), config));
+        let stream = watcher::watcher(Api::<Pod>::all(self.client.clone()), config);
+        // They are most of a pod in memory, and nothing here reads them.
+        let stream = retrying(stream.modify(|pod| pod.metadata.managed_fields = None));
         // A list arrives pod by pod between Init and InitDone; it is one change for us.
         let listed: Option<Vec<Pod>> = None;
         let changes = stream.scan(listed, |listed, item| {
@@ -239,9 +259,16 @@ impl ObjectSource for Kube {
         answer.status.ok_or_else(|| ApiError::Other("the token request has no status".to_owned()))
     }
 
-    async fn patch_pod_status(&self, ns: &str, name: &str, patch: &Value) -> Result<Pod, ApiError> {
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), ns);
-        Ok(pods.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await?)
+    async fn patch_pod_status(
+        &self,
+        ns: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<String, ApiError> {
+        let request = Request::new(Pod::url_path(&(), Some(ns)))
+            .patch_subresource("status", name, &PatchParams::default(), &Patch::Strategic(patch))
+            .map_err(kube::Error::BuildRequest)?;
+        Ok(self.client.request::<Written>(request).await?.metadata.resource_version)
     }
 
     async fn delete_pod(&self, ns: &str, name: &str, uid: &str) -> Result<(), ApiError> {
@@ -260,8 +287,11 @@ impl ObjectSource for Kube {
 
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {
         let ns = event.metadata.namespace.clone().unwrap_or_default();
-        let events: Api<Event> = Api::namespaced(self.client.clone(), &ns);
-        match events.create(&PostParams::default(), event).await {
+        let body = serde_json::to_vec(event).map_err(kube::Error::SerdeError)?;
+        let request = Request::new(Event::url_path(&(), Some(&ns)))
+            .create(&PostParams::default(), body)
+            .map_err(kube::Error::BuildRequest)?;
+        match self.client.request_text(request).await {
             // A namespace that is being deleted takes no events; nobody would read them.
             Err(error) if is_reason(&error, "Forbidden") => Ok(()),
             other => Ok(other.map(drop)?),

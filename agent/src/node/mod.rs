@@ -18,7 +18,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use kijabi_base::tasks::Shutdown;
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use self::host::Host;
@@ -128,11 +128,17 @@ impl Heartbeat {
             .map(|data| Pressure::read(data, &self.host.settings))
             .unwrap_or_default();
         let nodes: Api<Node> = Api::all(self.client.clone());
+        // The periodic look is served by the API server's cache, unless that may lack the last write.
+        let is_settled = last.is_some_and(|(_, sent)| sent.elapsed() >= NODE_STATUS_EVERY / 2);
+        let params = if is_settled { GetParams::any() } else { GetParams::default() };
         // As with the kubelet, a Node that somebody deleted is registered again only when the
         // agent starts anew.
-        let Some(node) = nodes.get_opt(&self.facts.name).await? else {
-            tracing::warn!(node = self.facts.name, "the node was deleted");
-            return Ok(None);
+        let node = match nodes.get_with(&self.facts.name, &params).await {
+            Err(error) if is_reason(&error, "NotFound") => {
+                tracing::warn!(node = self.facts.name, "the node was deleted");
+                return Ok(None);
+            }
+            other => other?,
         };
         let current = node.status.unwrap_or_default();
         let before = current.conditions.clone().unwrap_or_default();

@@ -92,7 +92,7 @@ impl Worker {
         let patch = patch(&self.uid, known.status.as_ref(), &status);
         match self.shared.source.patch_pod_status(ns, name, &patch).await {
             Ok(written) => {
-                self.sent_version = version(&written);
+                self.sent_version = written.parse().ok();
                 self.sent = Some(status);
                 self.shared.known.note(&self.uid, self.shown(pod));
                 true

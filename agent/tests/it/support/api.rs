@@ -234,7 +234,12 @@ impl ObjectSource for FakeApi {
         .unwrap())
     }
 
-    async fn patch_pod_status(&self, _: &str, name: &str, patch: &Value) -> Result<Pod, ApiError> {
+    async fn patch_pod_status(
+        &self,
+        _: &str,
+        name: &str,
+        patch: &Value,
+    ) -> Result<String, ApiError> {
         let mut objects = self.objects.lock();
         let uid = patch["metadata"]["uid"].as_str().unwrap_or_default();
         let Some(pod) = objects.pods.get_mut(uid) else {
@@ -243,7 +248,7 @@ impl ObjectSource for FakeApi {
         merge(&mut pod["status"], &patch["status"]);
         let pod = pod.clone();
         self.tell(&pod);
-        Ok(serde_json::from_value(pod).unwrap())
+        Ok(pod["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned())
     }
 
     async fn delete_pod(&self, _: &str, _: &str, uid: &str) -> Result<(), ApiError> {
