@@ -100,3 +100,9 @@ pub const VERIFIED_TOKENS_MAX: usize = 1_024;
 pub const OPENAPI_CUSTOM_KINDS_MAX: usize = 2_000;
 /// Watch caches that are filled ahead of their first use. Each holds a watch on the store.
 pub const EAGER_CACHES_MAX: usize = 500;
+/// Writes of one watch that go out at once after a quiet time.
+pub const WATCH_WRITES_BURST: u32 = 16;
+/// Time between further writes, and so the most that an event is held back.
+pub const WATCH_WRITE_INTERVAL: Duration = Duration::from_millis(10);
+/// Initial capacity of the buffer that an object is encoded into.
+pub const TYPICAL_OBJECT_BYTES: usize = 8 * 1024;

@@ -20,6 +20,7 @@ use kijabi_meta::codec::protobuf;
 use kijabi_meta::kind::Kind;
 use serde_json::{Value, json};
 
+use crate::cache::Entry;
 use crate::exchange::{self, Response};
 use crate::request::Query;
 use crate::status::ApiError;
@@ -80,6 +81,16 @@ impl Output {
         Ok(self.respond(status, &shaped))
     }
 
+    /// An answer with a cached object's own bytes, if they are in the form asked for.
+    pub fn verbatim(&self, kind: &Kind, entry: &Entry) -> Option<Response> {
+        let is_plain =
+            self.form.shape == Shape::Object && self.form.format == Format::Json && !self.pretty;
+        (is_plain && kind.is_storage_form()).then(|| {
+            let line = [&entry.encoded[..], b"\n"].concat();
+            exchange::with_type(StatusCode::OK, Format::Json.content_type(), line)
+        })
+    }
+
     /// An answer with an object that is neither a table's row nor of the resource's kind.
     pub fn plain(&self, status: StatusCode, object: &Value) -> Response {
         self.respond(status, object)
@@ -123,11 +134,12 @@ impl Output {
         if self.form.format == Format::Yaml {
             return kijabi_meta::codec::yaml_write::write(value).into();
         }
-        let mut out = if self.pretty {
-            serde_json::to_vec_pretty(value).expect(ALWAYS)
+        let mut out = Vec::with_capacity(crate::limits::TYPICAL_OBJECT_BYTES);
+        if self.pretty {
+            serde_json::to_writer_pretty(&mut out, value).expect(ALWAYS);
         } else {
-            serde_json::to_vec(value).expect(ALWAYS)
-        };
+            serde_json::to_writer(&mut out, value).expect(ALWAYS);
+        }
         out.push(b'\n');
         out.into()
     }

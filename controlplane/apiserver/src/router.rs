@@ -55,26 +55,26 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// Answers an admitted request.
+    /// Answers an admitted request. Rare routes are boxed, or every request would copy their state.
     pub async fn route(&self, request: ApiRequest) -> Response {
         // The body is not shared between threads, so the request is taken apart before waiting.
         if self.aggregation.has(&request.info) {
-            return self.aggregation.answer(request).await;
+            return Box::pin(self.aggregation.answer(request)).await;
         }
         let ApiRequest { info, method, headers, .. } = &request;
         if !info.is_resource {
             let (info, method, headers) = (info.clone(), method.clone(), headers.clone());
             drop(request);
-            return self.document(&info, &method, &headers).await;
+            return Box::pin(self.document(&info, &method, &headers)).await;
         }
         if !self.serves(info) {
             return self.unknown(info);
         }
         if (info.api_group.as_str(), info.full_resource().as_str()) == ("", "pods/log") {
-            return self.logs.answer(request).await;
+            return Box::pin(self.logs.answer(request)).await;
         }
         if Connections::answers(info) {
-            return self.connections.answer(request).await;
+            return Box::pin(self.connections.answer(request)).await;
         }
         if info.verb == "watch" && websocket::is_asked(headers) {
             return self.watch_over_websocket(request).await;

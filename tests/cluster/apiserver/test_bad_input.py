@@ -141,7 +141,9 @@ def create_all(api, resource, objects, lanes=8):
     def lane(first):
         with closing(HTTPSConnection(api.server.removeprefix("https://"), context=context)) as connection:
             for one in objects[first::lanes]:
-                connection.request("POST", resource.path(), json.dumps(one), {"Content-Type": "application/json"})
+                connection.request(
+                    "POST", resource.path(), json.dumps(one), {"Content-Type": "application/json"}
+                )
                 response = connection.getresponse()
                 text = response.read()
                 assert response.status == 201, text

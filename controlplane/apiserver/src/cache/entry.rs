@@ -4,7 +4,8 @@
 //! resourceVersion, so it can be sent to any JSON client as it is. The protobuf form is kept from the
 //! first time that a list has it.
 
-use std::sync::OnceLock;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kijabi_meta::codec::protobuf;
@@ -12,6 +13,7 @@ use kijabi_meta::kind::Kind;
 use kijabi_meta::schema::Type;
 use serde_json::Value;
 
+use crate::limits::TYPICAL_OBJECT_BYTES;
 use crate::storage::{Record, Revision, StoreError, decode};
 
 /// The fields that some kind can be selected by; those a kind supports are kept with its objects.
@@ -69,6 +71,10 @@ pub struct Entry {
     pub rest_at: usize,
     /// The object as a protobuf message, if a list has asked for it.
     pub message: OnceLock<Box<[u8]>>,
+    /// Where in `encoded` the value of `metadata` is.
+    pub metadata_at: Range<usize>,
+    /// The object, if [`Entry::shared`] was called.
+    pub parsed: OnceLock<Arc<Value>>,
 }
 
 impl Entry {
@@ -84,7 +90,7 @@ impl Entry {
             let value = rules.selectable_field(object, field)?;
             Some((field, value.into_boxed_str()))
         };
-        let (encoded, rest_at) = encode(object);
+        let (encoded, rest_at, metadata_at) = encode(object);
         Self {
             place: place.into(),
             revision,
@@ -92,7 +98,9 @@ impl Entry {
             fields: selectable.filter_map(field).collect(),
             encoded,
             rest_at,
+            metadata_at,
             message: OnceLock::new(),
+            parsed: OnceLock::new(),
         }
     }
 
@@ -112,6 +120,16 @@ impl Entry {
         serde_json::from_slice(&self.encoded).expect("it was encoded from a JSON value")
     }
 
+    /// The object, parsed once and kept: for the few that many requests read.
+    pub fn shared(&self) -> Arc<Value> {
+        self.parsed.get_or_init(|| Arc::new(self.object())).clone()
+    }
+
+    /// The JSON of its metadata.
+    pub fn metadata(&self) -> &[u8] {
+        &self.encoded[self.metadata_at.clone()]
+    }
+
     /// The object as a protobuf message of its type, without an envelope.
     pub fn message(&self, target: &'static Type) -> &[u8] {
         self.message.get_or_init(|| protobuf::item(&self.object(), target).into())
@@ -121,8 +139,16 @@ impl Entry {
     pub fn at(&self, revision: Revision) -> Self {
         let mut object = self.object();
         object["metadata"]["resourceVersion"] = Value::String(revision.to_string());
-        let (encoded, rest_at) = encode(&object);
-        Self { revision, encoded, rest_at, message: OnceLock::new(), ..self.clone() }
+        let (encoded, rest_at, metadata_at) = encode(&object);
+        Self {
+            revision,
+            encoded,
+            rest_at,
+            metadata_at,
+            message: OnceLock::new(),
+            parsed: OnceLock::new(),
+            ..self.clone()
+        }
     }
 
     /// Its namespace, empty for a cluster-scoped object.
@@ -151,10 +177,11 @@ impl Entry {
     }
 }
 
-/// The JSON of an object with kind and apiVersion first, and where the rest of it begins.
-fn encode(object: &Value) -> (Bytes, usize) {
+/// The JSON of an object with kind and apiVersion first, where the rest begins, and where its metadata is.
+fn encode(object: &Value) -> (Bytes, usize, Range<usize>) {
     const ALWAYS: &str = "a JSON value always has a JSON form";
-    let mut out = b"{".to_vec();
+    let mut out = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
+    out.push(b'{');
     for field in ["kind", "apiVersion"] {
         if let Some(value) = object.get(field) {
             out.extend_from_slice(format!("\"{field}\":").as_bytes());
@@ -162,7 +189,7 @@ fn encode(object: &Value) -> (Bytes, usize) {
             out.push(b',');
         }
     }
-    let rest_at = out.len();
+    let (rest_at, mut metadata_at) = (out.len(), 0..0);
     let fields = object.as_object().into_iter().flatten();
     for (key, value) in fields.filter(|(key, _)| !matches!(key.as_str(), "kind" | "apiVersion")) {
         if out.len() > rest_at {
@@ -170,10 +197,15 @@ fn encode(object: &Value) -> (Bytes, usize) {
         }
         serde_json::to_writer(&mut out, key).expect(ALWAYS);
         out.push(b':');
+        let start = out.len();
         serde_json::to_writer(&mut out, value).expect(ALWAYS);
+        if key == "metadata" {
+            metadata_at = start..out.len();
+        }
     }
     out.push(b'}');
-    (out.into(), rest_at)
+    // The copy has no spare capacity.
+    (Bytes::copy_from_slice(&out), rest_at, metadata_at)
 }
 
 #[cfg(test)]
@@ -187,7 +219,7 @@ mod tests {
         let object = json!({
             "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "x"}, "a": ["\"", 1]
         });
-        let (encoded, rest_at) = encode(&object);
+        let (encoded, rest_at, _) = encode(&object);
         assert_eq!(serde_json::from_slice::<Value>(&encoded).unwrap(), object);
         let item = [b"{", &encoded[rest_at..]].concat();
         let item: Value = serde_json::from_slice(&item).unwrap();

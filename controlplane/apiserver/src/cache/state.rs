@@ -327,6 +327,8 @@ mod tests {
             encoded: Bytes::from(text),
             rest_at: 1,
             message: OnceLock::new(),
+            metadata_at: 0..0,
+            parsed: OnceLock::new(),
         }
     }
 

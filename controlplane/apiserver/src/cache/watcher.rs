@@ -126,6 +126,11 @@ impl Watcher {
         Some(self.cursor)
     }
 
+    /// Whether the last batch left objects or changes to be delivered.
+    pub fn has_backlog(&self) -> bool {
+        self.initial.is_some() || self.behind
+    }
+
     /// Asks how far the watch is complete, for a later bookmark.
     pub fn request_progress(&self) {
         self.cache.request_progress();

@@ -45,6 +45,7 @@ use crate::admission::{Attributes, Chain, Operation};
 use crate::authn::Bearers;
 use crate::authz::Authorizer;
 use crate::body::RequestBody;
+use crate::cache::Entry;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
 use crate::negotiate::Output;
 use crate::registry::Registry;
@@ -162,15 +163,27 @@ impl Handlers {
 
     async fn get(&self, call: &Call) -> Result<Response, ApiError> {
         let version = call.info.query.get("resourceVersion").unwrap_or_default();
-        let object = if version.is_empty() {
-            self.live(call).await?
+        let cache = self.registry().cache(&call.kind)?;
+        let verbatim = |entry: &Entry| call.output.verbatim(&call.kind, entry);
+        let stored = if version.is_empty() {
+            let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
+            let record =
+                self.registry().client().get(&key).await?.0.ok_or_else(|| call.not_found())?;
+            let cached = cache.get(&call.namespace, &call.name).ok().flatten();
+            let current = cached.filter(|entry| entry.revision == record.revision);
+            if let Some(response) = current.as_deref().and_then(verbatim) {
+                return Ok(response);
+            }
+            record.object()?
         } else {
-            let version = options::resource_version(version)?;
-            let cache = self.registry().cache(&call.kind)?;
-            cache.wait_fresh(version).await?;
+            cache.wait_fresh(options::resource_version(version)?).await?;
             let entry = cache.get(&call.namespace, &call.name)?.ok_or_else(|| call.not_found())?;
-            self.registry().shown(&call.kind, entry.object()).await?
+            if let Some(response) = verbatim(&entry) {
+                return Ok(response);
+            }
+            entry.object()
         };
+        let object = self.registry().shown(&call.kind, stored).await?;
         call.output.object(StatusCode::OK, &call.kind, &object)
     }
 }

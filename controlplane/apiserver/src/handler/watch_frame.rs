@@ -44,24 +44,34 @@ impl EventWriter {
 
     /// Events in the order they are given.
     pub(super) fn events(&mut self, events: &[WatchedEvent]) -> Bytes {
-        if let ([event], false) = (events, self.headers) {
-            return event.frame(&self.form, || {
-                let mut out = BytesMut::with_capacity(event.entry.encoded.len() + AROUND_BYTES);
-                self.event(&mut out, event, false);
-                out.freeze()
-            });
+        match events {
+            [event] => self.frame(event),
+            _ => events.iter().map(|event| self.frame(event)).collect::<Vec<_>>().concat().into(),
         }
-        let mut out = BytesMut::new();
-        for event in events {
-            let headers = std::mem::take(&mut self.headers);
+    }
+
+    fn frame(&mut self, event: &WatchedEvent) -> Bytes {
+        let headers = std::mem::take(&mut self.headers);
+        let write = || {
+            let mut out = BytesMut::with_capacity(event.entry.encoded.len() + AROUND_BYTES);
             self.event(&mut out, event, headers);
-        }
-        out.freeze()
+            out.freeze()
+        };
+        if headers { write() } else { event.frame(&self.form, write) }
     }
 
     fn event(&self, out: &mut BytesMut, event: &WatchedEvent, headers: bool) {
         let (kind, event_type) = (&self.form.kind, event.kind.as_str());
-        if self.output.form.shape != Shape::Object || !kind.is_storage_form() {
+        if let Shape::Metadata(version) = self.output.form.shape
+            && self.output.form.format != Format::Protobuf
+            && kind.is_storage_form()
+        {
+            // The garbage collector watches everything in this form.
+            let head = format!(
+                r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#
+            );
+            put_json(out, event_type, &[head.as_bytes(), event.entry.metadata(), b"}"].concat());
+        } else if self.output.form.shape != Shape::Object || !kind.is_storage_form() {
             let object = served(kind, event.entry.object());
             self.put(out, event_type, &self.shaped(&object, headers));
         } else if self.output.form.format == Format::Protobuf {

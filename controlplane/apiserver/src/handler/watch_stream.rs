@@ -8,6 +8,7 @@
 use std::io::Error;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -18,7 +19,9 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::watch_frame::EventWriter;
 use crate::cache::{WatchItem, Watcher};
-use crate::limits::{BOOKMARK_BEFORE_END, BOOKMARK_PERIOD};
+use crate::limits::{
+    BOOKMARK_BEFORE_END, BOOKMARK_PERIOD, WATCH_WRITE_INTERVAL, WATCH_WRITES_BURST,
+};
 use crate::registry::Registry;
 use crate::storage::Revision;
 
@@ -35,7 +38,23 @@ pub(super) struct WatchStream {
     bookmarked: Option<Revision>,
     marks_initial_end: bool,
     converted_fields: FieldSelector,
+    pace: Pace,
     ended: bool,
+}
+
+/// A token bucket on the writes of one watch. A write costs a system call and a TLS record at both ends,
+/// far more than an event, so a busy watch collects events between writes.
+// Differs from Kubernetes: it writes as soon as no further event is waiting.
+struct Pace {
+    refilled_at: Instant,
+}
+
+impl Pace {
+    /// Takes a token; returns how long to wait for it.
+    fn take(&mut self, now: Instant) -> Duration {
+        self.refilled_at = self.refilled_at.max(now) + WATCH_WRITE_INTERVAL;
+        (self.refilled_at - now).saturating_sub(WATCH_WRITE_INTERVAL * WATCH_WRITES_BURST)
+    }
 }
 
 impl WatchStream {
@@ -56,6 +75,7 @@ impl WatchStream {
             bookmarked: None,
             marks_initial_end: false,
             converted_fields: FieldSelector::default(),
+            pace: Pace { refilled_at: clock::now() },
             ended: false,
         }
     }
@@ -84,13 +104,19 @@ impl WatchStream {
 
     /// The bytes, piece by piece.
     pub(super) fn into_bytes(self) -> impl Stream<Item = Result<Bytes, Error>> + Send {
-        futures::stream::unfold(self, |mut watch| async move {
+        futures::stream::unfold(Box::new(self), |mut watch| async move {
             let piece = watch.next().await?;
             Some((Ok(piece), watch))
         })
     }
 
     async fn next(&mut self) -> Option<Bytes> {
+        if !self.watcher.has_backlog() {
+            let wait = self.pace.take(clock::now());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
+        }
         while !self.ended {
             let piece = tokio::select! {
                 // Events most of all; a watch that always has some ends in time all the same.
@@ -173,5 +199,22 @@ async fn due(time: &mut Option<Pin<Box<Sleep>>>) {
     match time {
         Some(sleep) => sleep.await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_busy_watch_waits_and_never_longer_than_one_interval() {
+        let mut now = clock::now();
+        let mut pace = Pace { refilled_at: now };
+        assert!((0..WATCH_WRITES_BURST).all(|_| pace.take(now).is_zero()));
+        for _ in 0..100 {
+            assert_eq!(pace.take(now), WATCH_WRITE_INTERVAL);
+            now += WATCH_WRITE_INTERVAL;
+        }
+        assert!(pace.take(now + WATCH_WRITE_INTERVAL).is_zero());
     }
 }

@@ -74,7 +74,9 @@ fn defaulted(mut object: Value) -> Value {
 
 /// The bytes to store for `object`.
 pub fn encode(object: &Value) -> Vec<u8> {
-    serde_json::to_vec(&Stored(object)).expect("a JSON value always has a JSON form")
+    let mut out = Vec::with_capacity(crate::limits::TYPICAL_OBJECT_BYTES);
+    serde_json::to_writer(&mut out, &Stored(object)).expect("a JSON value always has a JSON form");
+    out
 }
 
 /// An object without what is not stored of it.
