@@ -1,19 +1,15 @@
 """Hostile input gets a Status, and the server goes on. Every attack here has a hard bound."""
 
-import json
 import os
 import re
-import ssl
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
 
 from apiserver.support import allow, define, definition, hooked, named, refused, token, webhook
 from harness import eventually
+from harness.bulk import Connections
 
 CUBIC = "{0}.all(a, {0}.all(b, {0}.all(c, a + b + c != -1)))"
 
@@ -111,7 +107,9 @@ def test_discovery_of_many_definitions(servers):
     count = int(os.environ.get("KIJABI_DEFINITIONS", 600))
     api = servers.apiserver()
     names = [(f"K{number}", f"g{number // 4:06}.test") for number in range(count)]
-    create_all(api, api.customresourcedefinitions, [definition(k, {"type": "object"}, g) for k, g in names])
+    with Connections(api) as connections:
+        path = api.customresourcedefinitions.path()
+        connections.send(("POST", path, definition(kind, {"type": "object"}, group)) for kind, group in names)
     kind, group = names[-1]
     accept = {"Accept": "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"}
 
@@ -131,22 +129,3 @@ def test_discovery_of_many_definitions(servers):
     api.request("POST", path, json=named("served", apiVersion=f"{group}/v1", kind=kind))
     assert len(api.get(path)["items"]) == 1
     print(*re.findall("Vm(?:HWM|RSS).*", Path(f"/proc/{api.process.pid}/status").read_text()))
-
-
-def create_all(api, resource, objects, lanes=8):
-    """Uses plain connections, because `requests` would be the bottleneck."""
-    context = ssl.create_default_context(cafile=api.ca)
-    context.load_cert_chain(*api.session.cert)
-
-    def lane(first):
-        with closing(HTTPSConnection(api.server.removeprefix("https://"), context=context)) as connection:
-            for one in objects[first::lanes]:
-                connection.request(
-                    "POST", resource.path(), json.dumps(one), {"Content-Type": "application/json"}
-                )
-                response = connection.getresponse()
-                text = response.read()
-                assert response.status == 201, text
-
-    with ThreadPoolExecutor(lanes) as pool:
-        list(pool.map(lane, range(lanes)))

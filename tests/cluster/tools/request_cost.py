@@ -6,7 +6,6 @@ starts `kijabi apiserver` and, with --beside, a kube-apiserver, one after the ot
 
 import argparse
 import http.client
-import json
 import os
 import ssl
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +13,7 @@ from pathlib import Path
 
 from harness import Api, container, pod
 from harness.api import PATCH_TYPES
+from harness.bulk import Connections
 from harness.servers import Servers
 
 CONNECTIONS = 8
@@ -43,21 +43,12 @@ class Target:
 
     def cost(self, count, request, content_type="application/json", lanes=CONNECTIONS, then=list):
         """The CPU of each of `count` requests; `request(n)` returns method, path and body."""
-        connections = [self.connect() for _ in range(lanes)]
-        headers = self.headers | {"Content-Type": content_type}
-
-        def lane(index):
-            for method, path, body in map(request, range(index, count, lanes)):
-                connections[index].request(method, path, body and json.dumps(body), headers)
-                response = connections[index].getresponse()
-                text = response.read()
-                assert response.status < 300, text
-
-        before = self.cpu_us()
-        with ThreadPoolExecutor(lanes) as pool:
-            list(pool.map(lane, range(lanes)))
-        then()
-        return (self.cpu_us() - before) / count
+        requests = [request(n) for n in range(count)]
+        with Connections(self.api, lanes) as connections:
+            before = self.cpu_us()
+            connections.send(requests, content_type)
+            then()
+            return (self.cpu_us() - before) / count
 
     def event_cost(self, maps, count):
         """What a write costs more with watchers, for each of them."""
