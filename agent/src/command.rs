@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use rustix::fs::{Access, access};
 use tokio::process::Command;
 
 use crate::Error;
@@ -20,9 +21,17 @@ fn path() -> OsString {
     std::env::join_paths(folders).unwrap_or(own)
 }
 
+fn find(program: &str) -> Option<PathBuf> {
+    let is_executable = |file: &PathBuf| file.is_file() && access(file, Access::EXEC_OK).is_ok();
+    std::env::split_paths(&path()).map(|folder| folder.join(program)).find(is_executable)
+}
+
 /// A command that is looked for in the system folders, too, as are the programs it calls.
 pub(crate) fn command(program: &str) -> Command {
-    let mut command = Command::new(program);
+    // Given a bare name and another PATH, the standard library forks instead of using `posix_spawn`,
+    // which takes time in proportion to this process's memory.
+    let mut command = Command::new(find(program).unwrap_or_else(|| program.into()));
+    command.arg0(program);
     command.env("PATH", path());
     command
 }
@@ -59,13 +68,17 @@ pub(crate) async fn with_input(
 
 /// Checks that a program is installed.
 pub(crate) fn require(program: &'static str, hint: &'static str) -> Result<(), Error> {
-    let found = std::env::split_paths(&path()).any(|folder| folder.join(program).is_file());
-    if found { Ok(()) } else { Err(Error::Missing { program, hint }) }
+    find(program).map(drop).ok_or(Error::Missing { program, hint })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_is_started_by_its_full_path() {
+        assert!(PathBuf::from(command("sh").as_std().get_program()).is_absolute());
+    }
 
     #[test]
     fn a_missing_program_is_named_with_how_to_get_it() {
