@@ -204,15 +204,16 @@ async fn start(paths: &Paths) -> Result<(), Error> {
         .map_err(Error::file(&log_file))?;
     let errors = log.try_clone().map_err(Error::file(&log_file))?;
     // setsid(1) makes the new session and then becomes containerd: the pid stays the child's.
-    let mut child = crate::command::command("setsid")
+    let mut command = crate::command::command("setsid");
+    command
         .arg("containerd")
         .arg("--config")
         .arg(paths.config_file())
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(log)
-        .stderr(errors)
-        .spawn()
+        .stderr(errors);
+    let mut child = with_huge_pages(|| command.spawn())
         .map_err(|_| Error::Missing { program: "setsid", hint: "apt-get install util-linux" })?;
     let pid = child.id().unwrap_or_default();
     let pid_file = paths.pid_file();
@@ -235,6 +236,18 @@ async fn start(paths: &Paths) -> Result<(), Error> {
         reason,
         log: log_file,
     })
+}
+
+/// This process has transparent huge pages turned off, which every container would inherit.
+fn with_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
+    use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+    let were_disabled = transparent_huge_pages_are_disabled().unwrap_or(false);
+    // These fail only on a kernel that has none.
+    let _ = disable_transparent_huge_pages(false);
+    let child = spawn();
+    let _ = disable_transparent_huge_pages(were_disabled);
+    child
 }
 
 /// Waits until containerd answers a CRI call.

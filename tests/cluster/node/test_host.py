@@ -1,6 +1,8 @@
 """Features that depend on the node's files and settings."""
 
 import json
+import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -79,16 +81,47 @@ def test_pod_does_not_run_without_its_apparmor_profile(solo):
     assert solo.pods.get("p")["status"]["phase"] in ("Pending", "Failed")
 
 
+def has_modern_runtime():
+    """Whether PATH leads to containerd 2 and runc 1.2. Debian 12 has neither."""
+
+    def version(program):
+        found = re.search(r" v?(\d+)\.(\d+)", subprocess.check_output([program, "--version"], text=True))
+        return int(found[1]), int(found[2])
+
+    return version("containerd") >= (2, 0) and version("runc") >= (1, 2)
+
+
 def test_user_namespace_is_never_silently_dropped(solo):
-    script = "touch /v/file && cat /proc/self/uid_map && stat -c %u /v/file"
-    main = container(script, volumeMounts=[{"name": "v", "mountPath": "/v"}])
-    manifest = pod("p", main, hostUsers=False, volumes=[{"name": "v", "emptyDir": {}}])
-    handlers = solo.nodes.get(NAME)["status"].get("runtimeHandlers", [])
-    if any(handler["features"]["userNamespaces"] for handler in handlers):
-        assert solo.run(manifest).split() == ["0", "65536", "65536", "0"]
+    def isolated(name):
+        main = container(volumeMounts=[{"name": "v", "mountPath": "/v"}])
+        return pod(name, main, hostUsers=False, volumes=[{"name": "v", "emptyDir": {}}])
+
+    if not has_modern_runtime():
+        solo.pods.create(isolated("a"))
+        eventually(lambda: any("not support user namespaces" in e["message"] for e in solo.events.list()))
+        return
+    script = (
+        "touch /v/file && cat /proc/self/uid_map && stat -Lc %u /v/file /var/run/secrets/*/*/token /etc/hosts"
+    )
+    for name, first in [("a", "65536"), ("b", "131072")]:
+        solo.start(isolated(name))
+        assert solo.exec(name, script).split() == ["0", first, "65536", "0", "0", "0"]
+
+
+def test_recursive_read_only_is_never_silently_dropped(solo):
+    mount = {"name": "v", "mountPath": "/v", "readOnly": True, "recursiveReadOnly": "Enabled"}
+    main = container("grep ' /v/pts ' /proc/mounts", volumeMounts=[mount])
+    manifest = pod("p", main, volumes=[{"name": "v", "hostPath": {"path": "/dev"}}])
+    if has_modern_runtime():
+        assert " ro," in solo.run(manifest)
     else:
         solo.pods.create(manifest)
-        eventually(lambda: any("not support user namespaces" in e["message"] for e in solo.events.list()))
+        eventually(lambda: any("recursive read-only" in e["message"] for e in solo.events.list()))
+
+
+def test_containers_may_use_transparent_huge_pages(solo):
+    (own,) = re.findall("THP_enabled.*\n", Path("/proc/self/status").read_text())
+    assert solo.run(pod("p", container("grep THP_enabled /proc/self/status"))) == own
 
 
 def test_static_pod(node, solo):
