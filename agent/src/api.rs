@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kijabi_client::Cache;
+use kijabi_client::cache::{Cache, compact};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{Request, Resource as _};
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -118,7 +118,7 @@ pub trait ObjectSource: Send + Sync + 'static {
         &self,
         ns: &str,
         name: &str,
-        patch: &Value,
+        patch: Value,
     ) -> Result<String, ApiError>;
     /// Removes a pod at once, if it still has this uid.
     async fn delete_pod(&self, ns: &str, name: &str, uid: &str) -> Result<(), ApiError>;
@@ -175,8 +175,7 @@ impl ObjectSource for Kube {
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange> {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
         let stream = watcher::watcher(Api::<Pod>::all(self.client.clone()), config);
-        // They are most of a pod in memory, and nothing here reads them.
-        let stream = retrying(stream.modify(|pod| pod.metadata.managed_fields = None));
+        let stream = retrying(stream.modify(|pod| *pod = compact(std::mem::take(pod))));
         // A list arrives pod by pod between Init and InitDone; it is one change for us.
         let listed: Option<Vec<Pod>> = None;
         let changes = stream.scan(listed, |listed, item| {
@@ -263,7 +262,7 @@ impl ObjectSource for Kube {
         &self,
         ns: &str,
         name: &str,
-        patch: &Value,
+        patch: Value,
     ) -> Result<String, ApiError> {
         let request = Request::new(Pod::url_path(&(), Some(ns)))
             .patch_subresource("status", name, &PatchParams::default(), &Patch::Strategic(patch))

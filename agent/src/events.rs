@@ -21,7 +21,8 @@ use crate::time;
 /// Records events. Clones share the queue.
 #[derive(Clone)]
 pub struct Recorder {
-    queue: mpsc::Sender<Event>,
+    /// Boxed, because a channel allocates room for 32 messages at once.
+    queue: mpsc::Sender<Box<Event>>,
     node: Arc<str>,
 }
 
@@ -103,7 +104,7 @@ impl Recorder {
             reporting_instance: Some(self.node.to_string()),
             ..Event::default()
         };
-        if self.queue.try_send(event).is_err() {
+        if self.queue.try_send(Box::new(event)).is_err() {
             tracing::debug!("the event queue is full; an event was dropped");
         }
     }
@@ -129,7 +130,7 @@ fn sameness(event: &Event) -> Sameness {
     )
 }
 
-async fn send(source: Arc<dyn ObjectSource>, mut events: mpsc::Receiver<Event>) {
+async fn send(source: Arc<dyn ObjectSource>, mut events: mpsc::Receiver<Box<Event>>) {
     let mut recent: VecDeque<(Sameness, String, i32)> = VecDeque::new();
     while let Some(event) = events.recv().await {
         let same = sameness(&event);

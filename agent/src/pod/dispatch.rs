@@ -22,7 +22,7 @@ use crate::api::PodChange;
 use crate::cgroups::Limits;
 use crate::events::EventType;
 use crate::limits::RELIST_EVERY;
-use crate::runtime::PodRecord;
+use crate::runtime::{PodRecord, RuntimeError};
 use crate::static_pods::{Manifests, is_mirror, is_static, is_static_uid};
 
 /// Relists between two looks for folders of pods that are no more.
@@ -35,7 +35,7 @@ struct Handle {
     /// Whether the node had room for it.
     admitted: bool,
     /// The pod as the API has it, while its resize is pending.
-    desired: Option<Pod>,
+    desired: Option<Box<Pod>>,
 }
 
 /// Runs the pods of a node until `shutdown`.
@@ -54,7 +54,8 @@ pub(crate) async fn run_gated(
     let mut changes = futures::stream::once(gate).flat_map(|_| source.pods(&node));
     let mut dispatch = Dispatch {
         changes_seen: false,
-        seen: BTreeMap::new(),
+        seen: Arc::default(),
+        seen_generation: None,
         workers: BTreeMap::new(),
         shutdown: shutdown.clone(),
         relists: 0,
@@ -82,7 +83,8 @@ struct Dispatch {
     shutdown: Shutdown,
     workers: BTreeMap<String, Handle>,
     /// What the runtime had at the last look.
-    seen: BTreeMap<String, PodRecord>,
+    seen: Arc<BTreeMap<String, PodRecord>>,
+    seen_generation: Option<u64>,
     /// Whether the API's full list has come.
     changes_seen: bool,
     relists: u32,
@@ -146,7 +148,7 @@ impl Dispatch {
         {
             return self.refuse(pod, reason, message);
         }
-        let desired = resize::differs(&allocated, &pod).then_some(pod);
+        let desired = resize::differs(&allocated, &pod).then(|| Box::new(pod));
         self.start(uid, Update::new(Arc::new(allocated)), !ended).desired = desired;
     }
 
@@ -169,7 +171,7 @@ impl Dispatch {
             self.shared.events.pod(&pod, EventType::Warning, &format!("Resize{reason}"), message);
         }
         let allocated = Arc::new(resize::with_resources_of(&pod, &before.pod));
-        handle.desired = Some(pod);
+        handle.desired = Some(Box::new(pod));
         if allocated != before.pod || pending_resize != before.pending_resize {
             handle.updates.send_replace(Update { pod: allocated, pending_resize, gone: false });
         }
@@ -187,7 +189,7 @@ impl Dispatch {
             std::cmp::Reverse(pod.spec.as_ref().and_then(|it| it.priority))
         });
         for (uid, pod) in pending {
-            self.update(&uid, pod);
+            self.update(&uid, *pod);
         }
     }
 
@@ -261,7 +263,8 @@ impl Dispatch {
         let (updates, receiver) = watch::channel(update);
         let poke = Arc::new(Notify::new());
         let worker = Worker::new(self.shared.clone(), uid.clone(), receiver, poke.clone());
-        let task = kijabi_base::tasks::spawn_until("pod", self.shutdown.clone(), worker.run());
+        let task =
+            kijabi_base::tasks::spawn_until("pod", self.shutdown.clone(), Box::pin(worker.run()));
         self.workers.remove(&uid);
         self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
     }
@@ -304,32 +307,41 @@ impl Dispatch {
             let (ns, name) =
                 (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
             let patch = serde_json::json!({"metadata": {"uid": meta.uid}, "status": status});
-            if let Err(error) = shared.source.patch_pod_status(&ns, &name, &patch).await {
+            if let Err(error) = shared.source.patch_pod_status(&ns, &name, patch).await {
                 tracing::warn!(%error, ns, name, "a pod could not be refused");
             }
         };
         kijabi_base::tasks::spawn_until("refuse-pod", self.shutdown.clone(), refused);
     }
 
-    /// Looks at what the runtime has, wakes the workers of what changed, finds orphans.
-    async fn relist(&mut self) {
-        let listed = match self.shared.runtime.list().await {
-            Ok(listed) => listed,
-            Err(error) => {
-                tracing::warn!(%error, "the runtime's pods could not be listed");
-                return;
-            }
-        };
-        self.workers.retain(|_, handle| !handle.task.is_finished());
-        self.sync_static_pods(&listed);
-        self.sync_qos_cgroups();
+    /// Lists the runtime's pods and wakes the workers of those that changed.
+    async fn observe_runtime(&mut self) -> Result<(), RuntimeError> {
+        let generation = self.shared.runtime.generation();
+        if generation.is_some() && generation == self.seen_generation {
+            return Ok(());
+        }
+        let listed = self.shared.runtime.list().await?;
         for (uid, handle) in &self.workers {
             if self.seen.get(uid) != listed.get(uid) {
                 handle.poke.notify_one();
             }
         }
+        (self.seen, self.seen_generation) = (Arc::new(listed), generation);
+        Ok(())
+    }
+
+    /// The periodic pass over the runtime's pods, static pods and orphans.
+    async fn relist(&mut self) {
+        if let Err(error) = self.observe_runtime().await {
+            tracing::warn!(%error, "the runtime's pods could not be listed");
+            return;
+        }
+        let listed = self.seen.clone();
+        self.workers.retain(|_, handle| !handle.task.is_finished());
+        self.sync_static_pods(&listed);
+        self.sync_qos_cgroups();
         if self.changes_seen {
-            for (uid, record) in &listed {
+            for (uid, record) in listed.iter() {
                 if !self.workers.contains_key(uid) {
                     tracing::info!(%uid, name = record.name, "removing a pod the API does not know");
                     self.start(uid.clone(), orphan(uid, record), false);
@@ -340,7 +352,6 @@ impl Dispatch {
             }
             self.relists = self.relists.wrapping_add(1);
         }
-        self.seen = listed;
     }
 
     /// Removes folders of pods that neither the API nor the runtime knows.

@@ -28,6 +28,7 @@ mod resize;
 mod resources;
 mod spec;
 pub mod status;
+mod status_writer;
 mod terminate;
 mod worker;
 

@@ -150,7 +150,7 @@ impl Worker {
             let phase = status.and_then(|it| it.phase.as_deref());
             matches!(phase, Some("Succeeded" | "Failed"))
         };
-        if has_ended(pod.status.as_ref()) || has_ended(self.sent.as_ref()) {
+        if has_ended(pod.status.as_ref()) || has_ended(self.writer.written()) {
             return;
         }
         let Ok(observed) = self.observe().await else { return };

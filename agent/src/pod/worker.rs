@@ -16,6 +16,7 @@ use super::admit::Refusal;
 use super::backoff::{Millis, go_duration};
 use super::plan::{self, Plan, SyncStep, View};
 use super::probe::Probes;
+use super::status_writer::StatusWriter;
 use super::{Local, Shared, Waiting};
 use crate::events::EventType;
 use crate::limits::RESYNC_EVERY;
@@ -82,10 +83,9 @@ pub(super) struct Worker {
     pub(super) places: Places,
     /// Termination messages, by container id.
     pub(super) messages: BTreeMap<String, String>,
-    /// The status as it was last sent.
-    pub(super) sent: Option<PodStatus>,
-    /// The resource version of that write.
-    pub(super) sent_version: Option<u64>,
+    /// The status as it was last computed.
+    pub(super) latest: Option<Arc<PodStatus>>,
+    pub(super) writer: StatusWriter,
     pub(super) resize: super::resize::Progress,
     pub(super) pending_resize: Option<Refusal>,
     pub(super) probes: Probes,
@@ -117,8 +117,8 @@ impl Worker {
             errors: BTreeMap::new(),
             places: Places::new(),
             messages: BTreeMap::new(),
-            sent: None,
-            sent_version: None,
+            latest: None,
+            writer: StatusWriter::default(),
             resize: super::resize::Progress::default(),
             pending_resize: None,
             probes: Probes::default(),
@@ -137,7 +137,7 @@ impl Worker {
         loop {
             let update = self.updates.borrow_and_update().clone();
             if update.stops() {
-                self.terminate().await;
+                Box::pin(self.terminate()).await;
                 self.shared.orders.forget(&self.uid);
                 return self.shared.known.forget(&self.uid);
             }
@@ -146,7 +146,8 @@ impl Worker {
             self.pending_resize.clone_from(&update.pending_resize);
             // No API object carries the status of a static pod.
             let pod = if crate::static_pods::is_static(&shown) { &shown } else { &update.pod };
-            let mut wait = self.sync(pod).await;
+            // Boxed, so that an idle worker holds no room for it.
+            let mut wait = Box::pin(self.sync(pod)).await;
             if self.resize.error.is_some() {
                 wait = wait.min(RESIZE_RETRY);
             }
@@ -211,13 +212,19 @@ impl Worker {
             if is_over && observed.containers.iter().all(|it| it.state != RunState::Running) {
                 self.give_back_volumes().await;
             }
-            let reported = self.send(pod, status).await;
             if plan.steps.is_empty() {
+                let reported = self.send(pod, status).await;
                 let wait = plan.wake.unwrap_or(RESYNC_EVERY).min(RESYNC_EVERY);
                 let wait = self.deadline(pod).map_or(wait, |left| left.min(wait));
                 return if reported { wait } else { AFTER_FAILURE };
             }
-            let outcome = self.execute(pod, &observed, &plan.steps).await;
+            // What became of a container is reported before a step can remove the evidence.
+            let outcome = if observed.containers.is_empty() {
+                self.execute_and_send(pod, &observed, &plan.steps, status).await
+            } else {
+                self.send(pod, status).await;
+                self.execute(pod, &observed, &plan.steps).await
+            };
             if outcome.failed {
                 if let Ok(observed) = self.shared.runtime.observe(&self.uid).await {
                     self.report(pod, &observed, &plan.held, false).await;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     Auth, Container, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord,
@@ -43,6 +43,7 @@ pub struct Memory {
     pods: Mutex<BTreeMap<String, PodRecord>>,
     addresses: Addresses,
     ids: AtomicU64,
+    generation: AtomicU64,
 }
 
 impl Memory {
@@ -51,13 +52,19 @@ impl Memory {
         Self { addresses, ..Self::default() }
     }
 
+    fn pods_mut(&self) -> MutexGuard<'_, BTreeMap<String, PodRecord>> {
+        let pods = self.pods.lock();
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        pods
+    }
+
     fn id(&self, uid: &str) -> String {
         let number = self.ids.fetch_add(1, Ordering::Relaxed);
         crate::image::hex_sha256(format!("{uid}/{number}").as_bytes())
     }
 
     fn with_container<T>(&self, id: &str, act: impl FnOnce(&mut Container) -> T) -> Result<T> {
-        let mut pods = self.pods.lock();
+        let mut pods = self.pods_mut();
         pods.values_mut()
             .flat_map(|pod| pod.observed.containers.iter_mut())
             .find(|container| container.id == id)
@@ -117,6 +124,10 @@ impl Runtime for Memory {
         Ok(self.pods.lock().clone())
     }
 
+    fn generation(&self) -> Option<u64> {
+        Some(self.generation.load(Ordering::SeqCst))
+    }
+
     async fn observe(&self, uid: &str) -> Result<Observed> {
         Ok(self.pods.lock().get(uid).map(|pod| pod.observed.clone()).unwrap_or_default())
     }
@@ -128,7 +139,7 @@ impl Runtime for Memory {
         } else {
             vec![self.addresses.next().to_string()]
         };
-        let mut pods = self.pods.lock();
+        let mut pods = self.pods_mut();
         let pod = pods.entry(spec.uid.clone()).or_default();
         pod.name.clone_from(&spec.name);
         pod.namespace.clone_from(&spec.namespace);
@@ -144,7 +155,7 @@ impl Runtime for Memory {
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
-        let mut pods = self.pods.lock();
+        let mut pods = self.pods_mut();
         for pod in pods.values_mut() {
             let Some(sandbox) = pod.observed.sandboxes.iter_mut().find(|it| it.id == id) else {
                 continue;
@@ -156,7 +167,7 @@ impl Runtime for Memory {
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
-        let mut pods = self.pods.lock();
+        let mut pods = self.pods_mut();
         for pod in pods.values_mut() {
             pod.observed.sandboxes.retain(|it| it.id != id);
             pod.observed.containers.retain(|it| it.sandbox != id);
@@ -172,7 +183,7 @@ impl Runtime for Memory {
         sandbox_spec: &SandboxSpec,
     ) -> Result<String> {
         let id = self.id(&sandbox_spec.uid);
-        let mut pods = self.pods.lock();
+        let mut pods = self.pods_mut();
         let pod = pods
             .get_mut(&sandbox_spec.uid)
             .filter(|pod| pod.observed.sandboxes.iter().any(|it| it.id == sandbox))
@@ -216,7 +227,7 @@ impl Runtime for Memory {
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
-        for pod in self.pods.lock().values_mut() {
+        for pod in self.pods_mut().values_mut() {
             pod.observed.containers.retain(|it| it.id != id);
         }
         Ok(())

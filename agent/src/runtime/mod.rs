@@ -257,6 +257,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn features(&self) -> Result<Features>;
     /// All pods it knows, by uid, without details.
     async fn list(&self) -> Result<BTreeMap<String, PodRecord>>;
+    /// A number that changes whenever [`Runtime::list`] does, if the runtime has one.
+    fn generation(&self) -> Option<u64> {
+        None
+    }
     /// One pod in full.
     async fn observe(&self, uid: &str) -> Result<Observed>;
     /// Makes and starts a sandbox.

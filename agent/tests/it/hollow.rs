@@ -104,3 +104,22 @@ async fn a_missing_config_map_holds_a_simulated_pod_back_too() {
     shutdown.trigger();
     running.await.unwrap();
 }
+
+#[tokio::test]
+async fn a_slow_api_does_not_delay_the_start_and_gets_no_outdated_status() {
+    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
+    let running = node(&api, 110, &shutdown);
+    let stalled = api.status_patches.lock().await;
+    let mut plain = pod(1);
+    plain["spec"]["containers"][0]["readinessProbe"].take();
+    let uid = api.create(plain);
+    eventually("it is started", || async {
+        api.events().iter().any(|event| event.reason.as_deref() == Some("Started"))
+    })
+    .await;
+    drop(stalled);
+    eventually("it is ready", || async { is_ready(&api.pod(&uid).unwrap()) }).await;
+    assert_eq!(*api.status_patches.lock().await, 2);
+    shutdown.trigger();
+    running.await.unwrap();
+}

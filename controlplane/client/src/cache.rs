@@ -346,9 +346,11 @@ where
     }
 }
 
+/// The object without managed fields and spare capacity, for keeping.
+///
 /// A decoded list has room for four items at least, and a Volume or Container takes kilobytes. The
 /// lists of a clone have no spare room.
-fn compact<K: Resource + Clone>(mut object: K) -> K {
+pub fn compact<K: Resource + Clone>(mut object: K) -> K {
     object.meta_mut().managed_fields = None;
     object.clone()
 }

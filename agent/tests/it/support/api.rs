@@ -35,6 +35,8 @@ pub(crate) struct FakeApi {
     /// Tells that a ConfigMap is another one.
     map_changes: watch::Sender<()>,
     itself: std::sync::Weak<Self>,
+    /// Counts status patches; they wait while a test holds the lock.
+    pub(crate) status_patches: tokio::sync::Mutex<usize>,
 }
 
 impl FakeApi {
@@ -44,6 +46,7 @@ impl FakeApi {
             changes: broadcast::channel(1_024).0,
             map_changes: watch::Sender::default(),
             itself: itself.clone(),
+            status_patches: tokio::sync::Mutex::default(),
         })
     }
 
@@ -238,8 +241,9 @@ impl ObjectSource for FakeApi {
         &self,
         _: &str,
         name: &str,
-        patch: &Value,
+        patch: Value,
     ) -> Result<String, ApiError> {
+        *self.status_patches.lock().await += 1;
         let mut objects = self.objects.lock();
         let uid = patch["metadata"]["uid"].as_str().unwrap_or_default();
         let Some(pod) = objects.pods.get_mut(uid) else {

@@ -1,0 +1,191 @@
+//! Writes one pod's status to the API as patches, one at a time and in order.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use kijabi_base::tasks;
+use kijabi_client::Key;
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{resize, status};
+use crate::api::{ApiError, ObjectSource};
+
+/// Conditions this agent writes; all others belong to somebody else.
+const OWN_CONDITIONS: [&str; 6] = [
+    "PodReadyToStartContainers",
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    resize::PENDING,
+    resize::IN_PROGRESS,
+];
+
+/// A patch in flight; it yields the new resourceVersion.
+type Request = AbortOnDropHandle<Result<String, ApiError>>;
+
+#[derive(Default)]
+pub(super) struct StatusWriter {
+    /// The last status that the API took.
+    written: Option<Arc<PodStatus>>,
+    /// The resourceVersion of that write.
+    version: Option<u64>,
+    in_flight: Option<(Arc<PodStatus>, Request)>,
+}
+
+impl StatusWriter {
+    pub(super) fn written(&self) -> Option<&PodStatus> {
+        self.written.as_deref()
+    }
+
+    /// Writes a status unless the API has it already. False: try again.
+    ///
+    /// May be cancelled. A request that has begun goes on, and the next call waits for it.
+    pub(super) async fn write(
+        &mut self,
+        source: &Arc<dyn ObjectSource>,
+        pod: &Pod,
+        status: Arc<PodStatus>,
+    ) -> bool {
+        if crate::static_pods::is_static(pod) {
+            self.written = Some(status);
+            return true;
+        }
+        self.finish(pod).await;
+        // The node lifecycle controller marks pods as not ready while it does not hear from the node.
+        let is_overwritten = version(pod) > self.version
+            && pod.status.as_ref().is_some_and(status::is_ready) != status::is_ready(&status);
+        if self.written() == Some(&status) && !is_overwritten {
+            return true;
+        }
+        self.begin(source, pod, status);
+        self.finish(pod).await
+    }
+
+    fn begin(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod, status: Arc<PodStatus>) {
+        let before = self.written().map(|written| with_foreign_conditions(written, pod));
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let patch = patch(uid, before.as_ref().or(pod.status.as_ref()), &status);
+        let (source, Key { namespace, name }) = (source.clone(), Key::of(pod));
+        let request = async move { source.patch_pod_status(&namespace, &name, patch).await };
+        self.in_flight = Some((status, Request::new(tasks::spawn("pod-status", request))));
+    }
+
+    /// Waits for the request in flight, if there is one.
+    async fn finish(&mut self, pod: &Pod) -> bool {
+        let Some((_, request)) = &mut self.in_flight else { return true };
+        let outcome = request.await.unwrap_or_else(|error| Err(ApiError::Other(error.to_string())));
+        let status = self.in_flight.take().map(|(status, _)| status);
+        match outcome {
+            Ok(version) => (self.written, self.version) = (status, version.parse().ok()),
+            // Deleted, or another pod by this name: the watch will tell; nothing to write to.
+            Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
+            Err(ApiError::Other(error)) => {
+                tracing::warn!(pod = %Key::of(pod), %error, "the pod's status was not sent");
+                return false;
+            }
+        }
+        true
+    }
+}
+
+fn version(pod: &Pod) -> Option<u64> {
+    pod.metadata.resource_version.as_ref()?.parse().ok()
+}
+
+/// A status of the agent's, with everybody else's conditions as `watched` has them.
+pub(super) fn with_foreign_conditions(own: &PodStatus, watched: &Pod) -> PodStatus {
+    let is_own = |kind: &str| OWN_CONDITIONS.contains(&kind);
+    let watched = watched.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut status = own.clone();
+    let conditions = status.conditions.get_or_insert_default();
+    conditions.retain(|it| is_own(&it.type_));
+    conditions.extend(watched.filter(|it| !is_own(&it.type_)).cloned());
+    status
+}
+
+/// The strategic merge patch that makes `after` of `before`, guarded by the uid.
+fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
+    let mut status = serde_json::to_value(after).unwrap_or_default();
+    let known = |type_: &str| {
+        let before = before.and_then(|it| it.conditions.as_ref());
+        before.into_iter().flatten().find(|known| known.type_ == type_)
+    };
+    let conditions = after
+        .conditions
+        .iter()
+        .flatten()
+        .filter(|it| OWN_CONDITIONS.contains(&it.type_.as_str()) || known(&it.type_).is_none());
+    let mut conditions: Vec<Value> = conditions
+        .map(|it| {
+            let mut condition = json!(it);
+            let known = known(&it.type_);
+            // What is not named stays, and would explain a state that is over.
+            for (key, was, is) in [
+                ("reason", known.is_some_and(|it| it.reason.is_some()), it.reason.is_some()),
+                ("message", known.is_some_and(|it| it.message.is_some()), it.message.is_some()),
+            ] {
+                if was && !is {
+                    condition[key] = Value::Null;
+                }
+            }
+            condition
+        })
+        .collect();
+    for kind in [resize::PENDING, resize::IN_PROGRESS] {
+        if known(kind).is_some() && !conditions.iter().any(|it| it["type"] == kind) {
+            conditions.push(json!({"$patch": "delete", "type": kind}));
+        }
+    }
+    status["conditions"] = Value::Array(conditions);
+    if let Some(before) = before {
+        // Lists merge by their key, so an address that is gone must be named.
+        for gone in before.pod_ips.iter().flatten() {
+            let kept = after.pod_ips.iter().flatten().any(|it| it.ip == gone.ip);
+            if let (false, Some(list)) = (kept, status["podIPs"].as_array_mut()) {
+                list.push(json!({"$patch": "delete", "ip": gone.ip}));
+            }
+        }
+        for (key, was, is) in [
+            ("reason", before.reason.is_some(), after.reason.is_some()),
+            ("message", before.message.is_some(), after.message.is_some()),
+        ] {
+            if was && !is {
+                status[key] = Value::Null;
+            }
+        }
+    }
+    Value::from_iter([("metadata", json!({"uid": uid})), ("status", status)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(value: Value) -> PodStatus {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn a_patch_names_what_is_gone_and_leaves_others_conditions_alone() {
+        let before = status(json!({
+            "reason": "X", "podIPs": [{"ip": "172.16.0.2"}],
+            "conditions": [{"type": "PodScheduled", "status": "True"},
+                           {"type": "Ready", "status": "False", "reason": "ContainersNotReady"}],
+        }));
+        let after = status(json!({
+            "phase": "Running", "podIPs": [{"ip": "172.16.0.3"}],
+            "conditions": [{"type": "Ready", "status": "True"},
+                           {"type": "PodScheduled", "status": "True"}],
+        }));
+        assert_eq!(
+            patch("u", Some(&before), &after),
+            json!({"metadata": {"uid": "u"}, "status": {
+                "phase": "Running",
+                "reason": null,
+                "podIPs": [{"ip": "172.16.0.3"}, {"$patch": "delete", "ip": "172.16.0.2"}],
+                "conditions": [{"type": "Ready", "status": "True", "reason": null}],
+            }})
+        );
+    }
+}
