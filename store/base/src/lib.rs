@@ -2,9 +2,12 @@
 //!
 //! Owns: the one way to read a clock, draw a random number or start a task, so that a simulator
 //! can take their place. Must not know: what is stored or served. A newcomer's trap: the modules
-//! [`net`], [`tasks`] and [`clock`]'s monotonic part need the feature `runtime`; pure crates do without.
+//! [`gather`], [`net`], [`tasks`] and [`clock`]'s monotonic part need the feature `runtime`;
+//! pure crates do without.
 
 pub mod clock;
+#[cfg(feature = "runtime")]
+pub mod gather;
 pub mod invariant;
 pub mod limits;
 #[cfg(feature = "runtime")]

@@ -10,13 +10,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use kijabi_base::gather::Gather;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
+use tower::ServiceExt as _;
 
 use super::StoreError;
 use crate::limits::{STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT};
@@ -64,13 +68,11 @@ impl StoreTls {
         trust::connector(&Trust { authorities: authorities.into(), takes_any: false, identity })
     }
 
-    async fn dial(self: Arc<Self>, uri: Uri) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+    async fn dial(self: Arc<Self>, uri: Uri) -> io::Result<TlsStream<TcpStream>> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let socket = TcpStream::connect((host, uri.port_u16().unwrap_or(443))).await?;
-        socket.set_nodelay(true)?;
-        let connector = self.connector().map_err(io::Error::other)?;
-        connector.connect(name, socket).await.map(TokioIo::new)
+        let socket = dial_tcp(uri).await?;
+        self.connector().map_err(io::Error::other)?.connect(name, socket).await
     }
 }
 
@@ -110,7 +112,7 @@ impl Members {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let turn = self.failovers.load(Ordering::Relaxed);
-        let sent = send(self.channels[turn % self.channels.len()].clone());
+        let sent = Box::pin(send(self.channels[turn % self.channels.len()].clone()));
         // A request's own timeout does not cover its wait for a connection.
         let status = match tokio::time::timeout(STORE_REQUEST_TIMEOUT, sent).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -129,23 +131,46 @@ impl Members {
 }
 
 fn channel(url: &str, tls: &StoreTls) -> Result<Channel, Box<dyn std::error::Error>> {
-    let secured = url.strip_prefix("https://");
-    if secured.is_none() && !url.starts_with("http://") && !url.starts_with("unix:") {
-        return Err("must start with http://, https:// or unix://".into());
+    let endpoint = |url: String| {
+        Endpoint::from_shared(url)?
+            .http2_keep_alive_interval(KEEPALIVE_PERIOD)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .user_agent("kijabi-apiserver")
+    };
+    if url.starts_with("http://") {
+        Ok(lazy(&endpoint(url.into())?, dial_tcp))
+    } else if let Some(path) = url.strip_prefix("unix://").or(url.strip_prefix("unix:")) {
+        let path = path.to_owned();
+        Ok(lazy(&endpoint(url.into())?, move |_| UnixStream::connect(path.clone())))
+    } else if let Some(rest) = url.strip_prefix("https://") {
+        tls.connector()?;
+        let (tls, uri) = (Arc::new(tls.clone()), url.parse::<Uri>()?);
+        // tonic sees a plain connection; TLS is added by the connector.
+        let plain = endpoint(format!("http://{rest}"))?.origin(uri.clone());
+        Ok(lazy(&plain, move |_| tls.clone().dial(uri.clone())))
+    } else {
+        Err("must start with http://, https:// or unix://".into())
     }
-    // tonic sees a plain connection; TLS is added by the connector.
-    let plain = secured.map_or_else(|| url.to_owned(), |rest| format!("http://{rest}"));
-    let endpoint = Endpoint::from_shared(plain)?
-        .connect_timeout(STORE_CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE_PERIOD)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .tcp_nodelay(true)
-        .user_agent("kijabi-apiserver")?;
-    if secured.is_none() {
-        return Ok(endpoint.connect_lazy());
-    }
-    tls.connector()?;
-    let tls = Arc::new(tls.clone());
-    let dial = tower::service_fn(move |uri: Uri| tls.clone().dial(uri));
-    Ok(endpoint.origin(url.parse()?).connect_with_connector_lazy(dial))
+}
+
+/// A channel that dials on first use, and sends the frames of concurrent requests in one write.
+fn lazy<S, F>(endpoint: &Endpoint, dial: impl Fn(Uri) -> F + Send + 'static) -> Channel
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = io::Result<S>> + Send + 'static,
+{
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| {
+        // tonic's own timeout would not be a `ConnectError`, which tells that nothing was sent.
+        let dialled = tokio::time::timeout(STORE_CONNECT_TIMEOUT, dial(uri));
+        async move { io::Result::Ok(TokioIo::new(Gather::always(dialled.await??))) }
+    }))
+}
+
+async fn dial_tcp(uri: Uri) -> io::Result<TcpStream> {
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    // Shared among the addresses of a name.
+    connector.set_connect_timeout(Some(STORE_CONNECT_TIMEOUT));
+    connector.oneshot(uri).await.map(TokioIo::into_inner).map_err(io::Error::other)
 }

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use kijabi_base::gather::{Gather, Streams};
 use kijabi_base::tasks::Shutdown;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::authority::Lenient;
 use super::calm::Calm;
-use super::gather::{Counted, Gather, Streams};
 use super::listener::Peer;
+use super::stream_body::StreamBody;
 use super::tls::{self, Handshakes, PeerIdentity, ServerTls};
 use super::{Arrival, Service};
 use crate::crew::{Crew, Spawner};
@@ -90,7 +91,7 @@ async fn speak<S>(
         // In a box, so that an open stream does not keep the room it took to answer it.
         Box::pin(async move {
             let response = service.answer(request, arrival).await;
-            Ok::<_, Infallible>(response.map(|body| Counted::new(body, stream)))
+            Ok::<_, Infallible>(response.map(|body| StreamBody::new(body, stream)))
         })
     });
     let stream = TokioIo::new(Lenient::new(stream));

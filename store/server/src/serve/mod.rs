@@ -11,13 +11,13 @@ mod clients;
 mod connection;
 mod counted;
 pub(crate) mod gateway;
-mod gather;
 mod grpc;
 mod health;
 mod http;
 mod listener;
 pub mod page;
 mod refusal;
+mod stream_body;
 mod tls;
 mod unary;
 

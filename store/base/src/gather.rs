@@ -16,27 +16,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, BytesMut};
 use futures::task::AtomicWaker;
-use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::limits::H2_PIECE_BYTES;
 
 /// Bytes that may wait to be written together; more of them are written at once.
 const HELD_BYTES_MAX: usize = 32 << 10;
 
 /// How many streams of a connection are open. Cloning shares.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Streams(Arc<AtomicUsize>);
+pub struct Streams(Arc<AtomicUsize>);
 
 /// One open stream.
 #[derive(Debug)]
-pub(super) struct OpenStream(Streams);
+pub struct OpenStream(Streams);
 
 /// A connection whose writes wait for those who are about to write.
 #[derive(Debug)]
-pub(super) struct Gather<S> {
+pub struct Gather<S> {
     stream: S,
     streams: Streams,
     /// What was written and waits to be sent. An idle connection keeps no room for it.
@@ -53,20 +50,11 @@ struct Turn {
     connection: AtomicWaker,
 }
 
-/// A body that counts as an open stream until it has been sent. It comes in small pieces, so that
-/// small answers on the same connection come between them.
-pub(super) struct Counted<B> {
-    body: B,
-    /// What of its last piece is still to come.
-    rest: Bytes,
-    _stream: OpenStream,
-}
-
 // === impl Streams ===
 
 impl Streams {
     /// A stream opens.
-    pub(super) fn open(&self) -> OpenStream {
+    pub fn open(&self) -> OpenStream {
         self.0.fetch_add(1, Ordering::Relaxed);
         OpenStream(self.clone())
     }
@@ -93,8 +81,14 @@ impl Wake for Turn {
 // === impl Gather ===
 
 impl<S> Gather<S> {
-    pub(super) fn new(stream: S, streams: Streams) -> Self {
+    /// Waits only while several of `streams` are open.
+    pub fn new(stream: S, streams: Streams) -> Self {
         Self { stream, streams, held: BytesMut::new(), turn: Arc::default(), waits: false }
+    }
+
+    /// Always waits. For a client, whose requests are each sent in three frames by several tasks.
+    pub fn always(stream: S) -> Self {
+        Self::new(stream, Streams(Arc::new(AtomicUsize::new(usize::MAX))))
     }
 
     /// Whether it is time to send. If it is not, the connection is woken when it is.
@@ -191,53 +185,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 }
 
-// === impl Counted ===
-
-impl<B> Counted<B> {
-    pub(super) fn new(body: B, stream: OpenStream) -> Self {
-        Self { body, rest: Bytes::new(), _stream: stream }
-    }
-}
-
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Counted<B> {
-    type Data = B::Data;
-    type Error = B::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        let this = self.get_mut();
-        if this.rest.is_empty() {
-            let frame = match ready!(Pin::new(&mut this.body).poll_frame(context)) {
-                Some(Ok(frame)) => frame,
-                end => return Poll::Ready(end),
-            };
-            match frame.into_data() {
-                Ok(data) => this.rest = data,
-                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
-            }
-        }
-        let piece = this.rest.split_to(this.rest.len().min(H2_PIECE_BYTES));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        // It is asked for before anything is sent.
-        self.body.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use kijabi_base::tasks;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+    use crate::tasks;
 
     /// A stream that takes a few bytes at once, and how often it was written to.
     struct Narrow(tokio::io::DuplexStream, Arc<AtomicUsize>);
