@@ -14,7 +14,7 @@ use kijabi_proto::etcdserverpb as pb;
 
 use crate::config::AutoCompaction;
 use crate::error::Error;
-use crate::logging::lines::{self, Step};
+use crate::logging::lines::{self, CompactionStage};
 use crate::store::Store;
 
 /// Between two looks when revisions are counted.
@@ -141,15 +141,18 @@ pub(crate) async fn run(store: Store) {
         let Some(due) = schedule.due(revision(), started.elapsed()) else { continue };
         let request = pb::CompactionRequest { revision: due, physical: false };
         let (settings, begun) = (store.config().auto_compaction, clock::now());
-        lines::auto_compaction(settings, due, Step::Begins);
+        lines::auto_compaction(settings, due, CompactionStage::Begins);
         match store.propose_own(Request::Compaction(request)).await {
             // Somebody else may have done it.
             Ok(_) | Err(Error::Machine(MachineError::Compacted)) => {
-                lines::auto_compaction(settings, due, Step::Done(begun.elapsed()));
+                lines::auto_compaction(settings, due, CompactionStage::Done(begun.elapsed()));
                 schedule.done(due, started.elapsed());
             }
             Err(error) => {
-                let failed = Step::Failed { error: &error.to_string(), retry: schedule.interval() };
+                let failed = CompactionStage::Failed {
+                    error: &error.to_string(),
+                    retry: schedule.interval(),
+                };
                 lines::auto_compaction(settings, due, failed);
             }
         }

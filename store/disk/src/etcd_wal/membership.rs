@@ -15,7 +15,7 @@ use kijabi_proto::etcdstorage::entry::Type;
 use kijabi_proto::etcdstorage::{ConfChange, Entry, Metadata, Snapshot, SnapshotFile};
 use prost::Message as _;
 
-use super::record::{Kind, Record};
+use super::record::{Record, RecordType};
 use super::{EtcdWalError, open_files, walk};
 
 /// A member of etcd and its cluster.
@@ -88,11 +88,11 @@ impl Seen {
             what,
         };
         match record.kind {
-            Kind::Metadata => {
+            RecordType::Metadata => {
                 let ids = Metadata::decode(record.data);
                 self.ids = Some(ids.map_err(|_| corrupt("broken description of the member"))?);
             }
-            Kind::Entry => {
+            RecordType::Entry => {
                 let entry = Entry::decode(record.data).map_err(|_| corrupt("broken entry"))?;
                 self.first.get_or_insert(entry.index);
                 // An entry that comes again replaces the one before and all after it.
@@ -111,7 +111,7 @@ impl Seen {
                     }
                 }
             }
-            Kind::State | Kind::Other => {}
+            RecordType::State | RecordType::Other => {}
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use kijabi_proto::etcdstorage::{Entry, HardState};
 use prost::Message as _;
 
 pub use membership::Membership;
-use record::{Kind, Record, Records};
+use record::{Record, RecordType, Records};
 
 /// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -91,12 +91,12 @@ impl EtcdWal {
         let mut committed = 0;
         let torn = walk(&files, &mut |number, record| {
             match record.kind {
-                Kind::Entry => wal.note(number, &files[number].0, &record)?,
-                Kind::State => {
+                RecordType::Entry => wal.note(number, &files[number].0, &record)?,
+                RecordType::State => {
                     let state = HardState::decode(record.data).unwrap_or_default();
                     committed = committed.max(state.commit);
                 }
-                Kind::Metadata | Kind::Other => {}
+                RecordType::Metadata | RecordType::Other => {}
             }
             Ok(())
         })?;

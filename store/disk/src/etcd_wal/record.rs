@@ -17,7 +17,7 @@ use super::EtcdWalError;
 
 /// What a record holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RecordType {
     Entry,
     /// The term, the vote and the commit.
     State,
@@ -29,7 +29,7 @@ pub(super) enum Kind {
 
 #[derive(Debug)]
 pub(super) struct Record {
-    pub(super) kind: Kind,
+    pub(super) kind: RecordType,
     pub(super) data: Bytes,
     /// Where the data begins in the file.
     pub(super) data_offset: u64,
@@ -103,10 +103,10 @@ impl<'a> Records<'a> {
             }
             self.offset += LENGTH_BYTES + framed.len() as u64;
             let kind = match record.r#type {
-                ENTRY => Kind::Entry,
-                STATE => Kind::State,
-                METADATA => Kind::Metadata,
-                SNAPSHOT => Kind::Other,
+                ENTRY => RecordType::Entry,
+                STATE => RecordType::State,
+                METADATA => RecordType::Metadata,
+                SNAPSHOT => RecordType::Other,
                 CRC => continue,
                 _ => return Err(self.corrupt("a record of a kind that is not known here")),
             };

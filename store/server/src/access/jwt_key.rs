@@ -14,7 +14,7 @@ use super::jwt::BadTokenOptions;
 
 /// What ring needs of an algorithm.
 #[derive(Clone, Copy)]
-enum Kind {
+enum KeyType {
     Hmac(hmac::Algorithm),
     Rsa(&'static dyn signature::RsaEncoding, &'static signature::RsaParameters),
     Ecdsa(
@@ -28,54 +28,54 @@ enum Kind {
 #[derive(Clone, Copy)]
 pub(super) struct Algorithm {
     name: &'static str,
-    kind: Kind,
+    kind: KeyType,
 }
 
 /// By their names in a token's header.
 // Differs from etcd: ES512 is not there; ring has no such curve.
 static ALGORITHMS: [Algorithm; 12] = [
-    Algorithm { name: "HS256", kind: Kind::Hmac(hmac::HMAC_SHA256) },
-    Algorithm { name: "HS384", kind: Kind::Hmac(hmac::HMAC_SHA384) },
-    Algorithm { name: "HS512", kind: Kind::Hmac(hmac::HMAC_SHA512) },
+    Algorithm { name: "HS256", kind: KeyType::Hmac(hmac::HMAC_SHA256) },
+    Algorithm { name: "HS384", kind: KeyType::Hmac(hmac::HMAC_SHA384) },
+    Algorithm { name: "HS512", kind: KeyType::Hmac(hmac::HMAC_SHA512) },
     Algorithm {
         name: "RS256",
-        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256),
+        kind: KeyType::Rsa(&signature::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256),
     },
     Algorithm {
         name: "RS384",
-        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384),
+        kind: KeyType::Rsa(&signature::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384),
     },
     Algorithm {
         name: "RS512",
-        kind: Kind::Rsa(&signature::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512),
+        kind: KeyType::Rsa(&signature::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512),
     },
     Algorithm {
         name: "PS256",
-        kind: Kind::Rsa(&signature::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256),
+        kind: KeyType::Rsa(&signature::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256),
     },
     Algorithm {
         name: "PS384",
-        kind: Kind::Rsa(&signature::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384),
+        kind: KeyType::Rsa(&signature::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384),
     },
     Algorithm {
         name: "PS512",
-        kind: Kind::Rsa(&signature::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512),
+        kind: KeyType::Rsa(&signature::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512),
     },
     Algorithm {
         name: "ES256",
-        kind: Kind::Ecdsa(
+        kind: KeyType::Ecdsa(
             &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
             &signature::ECDSA_P256_SHA256_FIXED,
         ),
     },
     Algorithm {
         name: "ES384",
-        kind: Kind::Ecdsa(
+        kind: KeyType::Ecdsa(
             &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
             &signature::ECDSA_P384_SHA384_FIXED,
         ),
     },
-    Algorithm { name: "EdDSA", kind: Kind::Ed },
+    Algorithm { name: "EdDSA", kind: KeyType::Ed },
 ];
 
 impl Algorithm {
@@ -121,14 +121,14 @@ impl Keys {
         private: Option<&[u8]>,
     ) -> Result<Self, BadTokenOptions> {
         let verification: &'static dyn signature::VerificationAlgorithm = match algorithm.kind {
-            Kind::Hmac(kind) => {
+            KeyType::Hmac(kind) => {
                 let secret = private.filter(|secret| !secret.is_empty());
                 let secret = secret.ok_or(BadTokenOptions::MissingKey)?;
                 return Ok(Self::Shared(hmac::Key::new(kind, secret)));
             }
-            Kind::Rsa(_, verification) => verification,
-            Kind::Ecdsa(_, verification) => verification,
-            Kind::Ed => &signature::ED25519,
+            KeyType::Rsa(_, verification) => verification,
+            KeyType::Ecdsa(_, verification) => verification,
+            KeyType::Ed => &signature::ED25519,
         };
         let private = private.map(|pem| read_private(algorithm.kind, pem)).transpose()?;
         let public = public.map(read_public).transpose()?;
@@ -195,22 +195,22 @@ fn read_pem(pem: &[u8]) -> Result<(String, Vec<u8>), BadTokenOptions> {
     Ok((pem.label, pem.contents))
 }
 
-fn read_private(kind: Kind, pem: &[u8]) -> Result<Private, BadTokenOptions> {
+fn read_private(kind: KeyType, pem: &[u8]) -> Result<Private, BadTokenOptions> {
     let (label, der) = read_pem(pem)?;
     let rejected = |error: ring::error::KeyRejected| bad(format!("private key: {error}"));
     match (kind, label.as_str()) {
-        (Kind::Rsa(encoding, _), "RSA PRIVATE KEY") => {
+        (KeyType::Rsa(encoding, _), "RSA PRIVATE KEY") => {
             Ok(Private::Rsa(RsaKeyPair::from_der(&der).map_err(rejected)?, encoding))
         }
-        (Kind::Rsa(encoding, _), "PRIVATE KEY") => {
+        (KeyType::Rsa(encoding, _), "PRIVATE KEY") => {
             Ok(Private::Rsa(RsaKeyPair::from_pkcs8(&der).map_err(rejected)?, encoding))
         }
-        (Kind::Ecdsa(algorithm, _), "PRIVATE KEY" | "EC PRIVATE KEY") => {
+        (KeyType::Ecdsa(algorithm, _), "PRIVATE KEY" | "EC PRIVATE KEY") => {
             let der = if label == "PRIVATE KEY" { der } else { sec1_to_pkcs8(algorithm, &der) };
             let pair = EcdsaKeyPair::from_pkcs8(algorithm, &der, &SystemRandom::new());
             Ok(Private::Ecdsa(pair.map_err(rejected)?))
         }
-        (Kind::Ed, "PRIVATE KEY") => {
+        (KeyType::Ed, "PRIVATE KEY") => {
             // openssl leaves the public part out, which the checked form insists on.
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der);
             Ok(Private::Ed(pair.map_err(rejected)?))

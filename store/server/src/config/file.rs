@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::flags::{kind, store};
 use super::settings::Notice;
-use super::table::{self, Draft, Kind, Old};
+use super::table::{self, Draft, FlagType, Old};
 
 const BYTES_MAX: u64 = 1 << 20;
 /// Aliases may copy what they stand for, so there are few of them.
@@ -172,7 +172,7 @@ fn apply(name: &str, value: &Value, draft: &mut Draft) -> Result<(), String> {
                 return Ok(());
             };
             let mut text = plain(name, value)?;
-            if kind == Kind::Duration && matches!(value, Value::Number(_)) {
+            if kind == FlagType::Duration && matches!(value, Value::Number(_)) {
                 text.push_str("ns");
             }
             store(draft, name, &text)

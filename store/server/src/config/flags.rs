@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::settings::Notice;
-use super::table::{self, Draft, Effect, Kind, Old};
+use super::table::{self, Draft, Effect, FlagType, Old};
 use super::values::parse_bool;
 use super::{Config, check, environment, file};
 
@@ -76,15 +76,15 @@ where
 /// Go's line for a wrong value on a command line.
 fn spelled(name: &str, value: &str, why: &str) -> String {
     match kind(name) {
-        Some(Kind::Bool) => format!("invalid boolean value \"{value}\" for -{name}: {why}"),
+        Some(FlagType::Bool) => format!("invalid boolean value \"{value}\" for -{name}: {why}"),
         _ => format!("invalid value \"{value}\" for flag -{name}: {why}"),
     }
 }
 
 /// What the values of a flag look like; `None` if there is no such flag.
-pub(super) fn kind(name: &str) -> Option<Kind> {
+pub(super) fn kind(name: &str) -> Option<FlagType> {
     match name {
-        "version" => Some(Kind::Bool),
+        "version" => Some(FlagType::Bool),
         name => table::find(name)
             .map(|flag| flag.kind)
             .or_else(|| table::old(name).map(|(_, kind)| kind)),
@@ -167,7 +167,7 @@ fn split<A: IntoIterator<Item = String>>(args: A) -> Result<Vec<Argument>, Usage
         };
         let value = match value {
             Some(value) => value,
-            None if kind == Kind::Bool => "true".into(),
+            None if kind == FlagType::Bool => "true".into(),
             None => {
                 args.next().ok_or_else(|| UsageError(format!("flag needs an argument: -{name}")))?
             }

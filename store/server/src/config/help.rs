@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::table::{Effect, Flag, GROUPS, Kind};
+use super::table::{Effect, Flag, FlagType, GROUPS};
 
 /// How flags are given, in the words of `--help`.
 pub const FORMS: &str = "\
@@ -53,7 +53,7 @@ pub fn flag_help() -> impl Iterator<Item = FlagHelp> {
             name: flag.name,
             default: flag.default,
             doc: remark(flag).map_or(flag.doc.to_owned(), |more| format!("{} {more}", flag.doc)),
-            is_switch: flag.kind == Kind::Bool,
+            is_switch: flag.kind == FlagType::Bool,
         })
     })
 }
@@ -73,7 +73,7 @@ pub fn help_text() -> String {
     for (group, flags) in GROUPS {
         let _ = writeln!(text, "\n{group}:");
         for flag in *flags {
-            let shown = if flag.kind == Kind::Bool && flag.default == "false" {
+            let shown = if flag.kind == FlagType::Bool && flag.default == "false" {
                 format!("--{}", flag.name)
             } else {
                 format!("--{} '{}'", flag.name, flag.default)

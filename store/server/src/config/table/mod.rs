@@ -21,7 +21,7 @@ pub(super) use old::{OLD, Old, old};
 
 /// What a value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FlagType {
     /// Anything with a text form.
     Text,
     /// May stand alone.
@@ -46,7 +46,7 @@ pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) default: &'static str,
     pub(super) doc: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: FlagType,
     pub(super) effect: Effect,
     pub(super) store: Setter,
 }
@@ -58,7 +58,7 @@ const fn flag(
     name: &'static str,
     default: &'static str,
     doc: &'static str,
-    kind: Kind,
+    kind: FlagType,
     store: Setter,
 ) -> Flag {
     Flag { name, default, doc, kind, effect: Effect::Works, store }

@@ -1,16 +1,16 @@
 //! The flags of metrics, logs, traces, upkeep, and what is unsafe.
 
-use super::{Flag, Kind, duration, flag, only, set, size, unsigned, word};
+use super::{Flag, FlagType, duration, flag, only, set, size, unsigned, word};
 use crate::config::values::{parse_bool, parse_set, parse_signed, parse_urls};
 
 #[rustfmt::skip]
 pub(super) const FLAGS: &[Flag] = &[
-    flag("enable-pprof", "false", "Serve Go's profiles on the client URLs.", Kind::Bool, |_, v| only(parse_bool(v)))
+    flag("enable-pprof", "false", "Serve Go's profiles on the client URLs.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle("there are no Go profiles of a program that is not written in Go"),
-    flag("metrics", "basic", "'extensive' adds histograms of the latencies of RPCs.", Kind::Text,
+    flag("metrics", "basic", "'extensive' adds histograms of the latencies of RPCs.", FlagType::Text,
         // etcd takes any other word for 'basic'.
         |d, v| set(&mut d.config.extensive_metrics, v == "extensive")),
-    flag("listen-metrics-urls", "", "More URLs for /metrics and the health paths.", Kind::Text,
+    flag("listen-metrics-urls", "", "More URLs for /metrics and the health paths.", FlagType::Text,
         |d, v| if v.is_empty() { Ok(()) } else { set(&mut d.config.listen_metrics_urls, parse_urls(v)?) }),
 ];
 
@@ -20,15 +20,15 @@ pub(super) const ROTATION: &str =
 
 #[rustfmt::skip]
 pub(super) const LOGGING: &[Flag] = &[
-    flag("logger", "zap", "The form of log lines: zap's.", Kind::Text,
+    flag("logger", "zap", "The form of log lines: zap's.", FlagType::Text,
         |_, v| match v {
             "zap" => Ok(()),
             "capnslog" => Err("--logger=capnslog is removed in v3.5".into()),
             _ => Err(format!("unknown logger option \"{v}\"")),
         }),
-    flag("log-outputs", "default", "'stdout', 'stderr', or paths of files.", Kind::Text,
+    flag("log-outputs", "default", "'stdout', 'stderr', or paths of files.", FlagType::Text,
         |d, v| set(&mut d.config.log.outputs, parse_set(v))),
-    flag("log-level", "info", "Least severe lines to write: debug, info, warn, error, panic, fatal.", Kind::Text,
+    flag("log-level", "info", "Least severe lines to write: debug, info, warn, error, panic, fatal.", FlagType::Text,
         |d, v| {
             // As zap reads it.
             let level = match v.to_ascii_lowercase().as_str() {
@@ -39,17 +39,17 @@ pub(super) const LOGGING: &[Flag] = &[
             };
             set(&mut d.config.log.level, level)
         }),
-    flag("log-format", "json", "'json' or 'console'.", Kind::Text,
+    flag("log-format", "json", "'json' or 'console'.", FlagType::Text,
         |d, v| match v {
             "" => Ok(()),
             "json" | "console" => set(&mut d.config.log.format, v.to_owned()),
             _ => Err(format!("unknown log format: {v}, supported values json, console")),
         }),
-    flag("enable-log-rotation", "false", "Rotate the one file among the outputs.", Kind::Bool,
+    flag("enable-log-rotation", "false", "Rotate the one file among the outputs.", FlagType::Bool,
         |d, v| set(&mut d.log_rotation, parse_bool(v)?)),
-    flag("log-rotation-config-json", ROTATION, "How it is rotated.", Kind::Text,
+    flag("log-rotation-config-json", ROTATION, "How it is rotated.", FlagType::Text,
         |d, v| set(&mut d.log_rotation_json, v.to_owned())),
-    flag("warning-unary-request-duration", "300ms", "A unary request slower than this is logged.", Kind::Duration,
+    flag("warning-unary-request-duration", "300ms", "A unary request slower than this is logged.", FlagType::Duration,
         // etcd takes zero for the default.
         |d, v| match duration(v)? {
             time if time.is_zero() => Ok(()),
@@ -61,58 +61,58 @@ const NO_TRACES: &str = "no traces are exported";
 
 #[rustfmt::skip]
 pub(super) const TRACING: &[Flag] = &[
-    flag("enable-distributed-tracing", "false", "Export traces by OpenTelemetry.", Kind::Bool, |_, v| only(parse_bool(v)))
+    flag("enable-distributed-tracing", "false", "Export traces by OpenTelemetry.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle(NO_TRACES),
-    flag("distributed-tracing-address", "localhost:4317", "Where they are sent.", Kind::Text, |_, _| Ok(()))
+    flag("distributed-tracing-address", "localhost:4317", "Where they are sent.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
-    flag("distributed-tracing-service-name", "etcd", "The service's name in them.", Kind::Text, |_, _| Ok(()))
+    flag("distributed-tracing-service-name", "etcd", "The service's name in them.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
-    flag("distributed-tracing-instance-id", "", "The instance's id in them.", Kind::Text, |_, _| Ok(()))
+    flag("distributed-tracing-instance-id", "", "The instance's id in them.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
-    flag("distributed-tracing-sampling-rate", "0", "Samples in a million spans.", Kind::Text, |_, v| only(parse_signed(v)))
+    flag("distributed-tracing-sampling-rate", "0", "Samples in a million spans.", FlagType::Text, |_, v| only(parse_signed(v)))
         .idle(NO_TRACES),
 ];
 
 #[rustfmt::skip]
 pub(super) const FEATURES: &[Flag] = &[
-    flag("corrupt-check-time", "0s", "Time between two comparisons of the members' data (0 = never).", Kind::Duration,
+    flag("corrupt-check-time", "0s", "Time between two comparisons of the members' data (0 = never).", FlagType::Duration,
         |d, v| set(&mut d.config.corrupt_check_interval, duration(v)?)),
-    flag("compact-hash-check-time", "1m", "Time between two comparisons of the members' compaction hashes.", Kind::Duration,
+    flag("compact-hash-check-time", "1m", "Time between two comparisons of the members' compaction hashes.", FlagType::Duration,
         |d, v| set(&mut d.config.compact_hash_check_interval, duration(v)?)),
-    flag("compaction-batch-limit", "1000", "Most revisions in one step of compaction.", Kind::Text,
+    flag("compaction-batch-limit", "1000", "Most revisions in one step of compaction.", FlagType::Text,
         |d, v| match usize::try_from(parse_signed(v)?).unwrap_or(0) {
             // etcd takes zero for the default.
             0 => Ok(()),
             limit => set(&mut d.config.compaction_batch_limit, limit),
         }),
-    flag("compaction-sleep-interval", "10ms", "Pause between two steps of compaction.", Kind::Duration,
+    flag("compaction-sleep-interval", "10ms", "Pause between two steps of compaction.", FlagType::Duration,
         |d, v| match duration(v)? {
             pause if pause.is_zero() => Ok(()),
             pause => set(&mut d.config.compaction_pause, pause),
         }),
-    flag("watch-progress-notify-interval", "10m", "Time between two progress notifications of a watch.", Kind::Duration,
+    flag("watch-progress-notify-interval", "10m", "Time between two progress notifications of a watch.", FlagType::Duration,
         |d, v| match duration(v)? {
             time if time.is_zero() => Ok(()),
             time => set(&mut d.config.watch_progress_interval, time),
         }),
-    flag("warning-apply-duration", "100ms", "A command that takes longer than this to apply is logged.", Kind::Duration,
+    flag("warning-apply-duration", "100ms", "A command that takes longer than this to apply is logged.", FlagType::Duration,
         |d, v| set(&mut d.config.warning_apply, duration(v)?)),
-    flag("bootstrap-defrag-threshold-megabytes", "0", "Defragment at the start if that frees so many megabytes.", Kind::Text,
+    flag("bootstrap-defrag-threshold-megabytes", "0", "Defragment at the start if that frees so many megabytes.", FlagType::Text,
         |_, v| only(unsigned(v)))
         .idle("the state is compacted while the member runs; there is nothing to gain at the start"),
-    flag("max-learners", "1", "Most learners at a time.", Kind::Text,
+    flag("max-learners", "1", "Most learners at a time.", FlagType::Text,
         |d, v| set(&mut d.config.max_learners, size(v)?)),
-    flag("downgrade-check-time", "5s", "Time between two looks at whether a downgrade is done.", Kind::Duration,
+    flag("downgrade-check-time", "5s", "Time between two looks at whether a downgrade is done.", FlagType::Duration,
         |_, v| only(duration(v)))
         .idle("there is no earlier version to go back to"),
-    flag("snapshot-catchup-entries", "5000", "Entries kept behind a snapshot for members that are slow.", Kind::Text,
+    flag("snapshot-catchup-entries", "5000", "Entries kept behind a snapshot for members that are slow.", FlagType::Text,
         |d, v| set(&mut d.config.snapshot_catch_up_entries, unsigned(v)?)),
 ];
 
 #[rustfmt::skip]
 pub(super) const UNSAFE: &[Flag] = &[
-    flag("force-new-cluster", "false", "Begin a cluster of this member alone with the data it has.", Kind::Bool,
+    flag("force-new-cluster", "false", "Begin a cluster of this member alone with the data it has.", FlagType::Bool,
         |d, v| set(&mut d.config.force_new_cluster, parse_bool(v)?)),
-    flag("unsafe-no-fsync", "false", "Do not wait for the disk.", Kind::Bool, |_, v| only(parse_bool(v)))
+    flag("unsafe-no-fsync", "false", "Do not wait for the disk.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle("what is acknowledged is on the disk"),
 ];

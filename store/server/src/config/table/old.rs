@@ -4,7 +4,7 @@
 //! successor may not both be given.
 
 use crate::config::gates;
-use crate::config::table::{Kind, find};
+use crate::config::table::{FlagType, find};
 
 /// What became of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,13 +61,13 @@ const IGNORED: &[&str] = &[
 ];
 
 /// What became of the flag of that name, and what its values look like.
-pub(in crate::config) fn old(name: &str) -> Option<(Old, Kind)> {
+pub(in crate::config) fn old(name: &str) -> Option<(Old, FlagType)> {
     if let Some((_, new)) = OLD.iter().find(|(old, _)| *old == name) {
-        let kind = find(new).map_or(Kind::Text, |flag| flag.kind);
+        let kind = find(new).map_or(FlagType::Text, |flag| flag.kind);
         return Some((Old::Renamed(new), kind));
     }
     if let Some((_, gate)) = gates::OLD_FLAGS.iter().find(|(old, _)| *old == name) {
-        return Some((Old::Gate(gate), Kind::Bool));
+        return Some((Old::Gate(gate), FlagType::Bool));
     }
-    IGNORED.contains(&name).then_some((Old::Ignored, Kind::Bool))
+    IGNORED.contains(&name).then_some((Old::Ignored, FlagType::Bool))
 }

@@ -61,14 +61,14 @@ pub(crate) fn compacted(revision: i64, took: Duration, rows: u64, hash: Option<u
 
 /// What begins, has ended or has failed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Step<'a> {
+pub(crate) enum CompactionStage<'a> {
     Begins,
     Done(Duration),
     Failed { error: &'a str, retry: Duration },
 }
 
 /// A compaction that nobody asked for.
-pub(crate) fn auto_compaction(settings: AutoCompaction, revision: i64, step: Step<'_>) {
+pub(crate) fn auto_compaction(settings: AutoCompaction, revision: i64, step: CompactionStage<'_>) {
     let (mode, mut fields) = match settings {
         AutoCompaction::Off => return,
         AutoCompaction::Periodic(period) => {
@@ -79,12 +79,12 @@ pub(crate) fn auto_compaction(settings: AutoCompaction, revision: i64, step: Ste
         }
     };
     let (what, is_bad) = match step {
-        Step::Begins => ("starting", false),
-        Step::Done(took) => {
+        CompactionStage::Begins => ("starting", false),
+        CompactionStage::Done(took) => {
             fields["took"] = json!(time(took));
             ("completed", false)
         }
-        Step::Failed { error, retry } => {
+        CompactionStage::Failed { error, retry } => {
             fields["retry-interval"] = json!(time(retry));
             fields["error"] = json!(error);
             ("failed", true)

@@ -12,7 +12,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind as FieldKind, MessageDescriptor};
 
-use super::token::{Kind, Token, Tokens, whole_number};
+use super::token::{Token, TokenKind, Tokens, whole_number};
 use crate::limits::GATEWAY_MESSAGE_DEPTH_MAX;
 
 /// Why a value is not such a message.
@@ -61,15 +61,15 @@ impl Reader<'_> {
             return Err(Refusal::TooDeep);
         }
         let open = self.tokens.read()?;
-        if open.kind != Kind::ObjectOpen {
+        if open.kind != TokenKind::ObjectOpen {
             return Err(self.unexpected(&open));
         }
         let (mut seen, mut seen_oneofs) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let name = self.tokens.read()?;
             let field = match &name.kind {
-                Kind::ObjectClose => break,
-                Kind::Text(text) => field(of, text),
+                TokenKind::ObjectClose => break,
+                TokenKind::Text(text) => field(of, text),
                 _ => return Err(self.unexpected(&name)),
             };
             let Some(field) = field else {
@@ -79,7 +79,7 @@ impl Reader<'_> {
             if !seen.insert(field.number()) {
                 return Err(self.wrong(&name, &format!("duplicate field {}", name.raw())));
             }
-            if self.tokens.peek()?.kind == Kind::Null {
+            if self.tokens.peek()?.kind == TokenKind::Null {
                 self.tokens.read()?;
                 continue;
             }
@@ -102,10 +102,10 @@ impl Reader<'_> {
 
     fn list(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) -> Result<(), Refusal> {
         let open = self.tokens.read()?;
-        if open.kind != Kind::ArrayOpen {
+        if open.kind != TokenKind::ArrayOpen {
             return Err(self.unexpected(&open));
         }
-        while self.tokens.peek()?.kind != Kind::ArrayClose {
+        while self.tokens.peek()?.kind != TokenKind::ArrayClose {
             self.single(field, out)?;
         }
         self.tokens.read()?;
@@ -132,9 +132,9 @@ impl Reader<'_> {
         let mut open = 0_usize;
         loop {
             match self.tokens.read()?.kind {
-                Kind::ObjectOpen | Kind::ArrayOpen => open += 1,
-                Kind::ObjectClose | Kind::ArrayClose => open = open.saturating_sub(1),
-                Kind::End => return Ok(()),
+                TokenKind::ObjectOpen | TokenKind::ArrayOpen => open += 1,
+                TokenKind::ObjectClose | TokenKind::ArrayClose => open = open.saturating_sub(1),
+                TokenKind::End => return Ok(()),
                 _ => {}
             }
             if open == 0 {
@@ -162,12 +162,12 @@ fn scalar(field: &FieldDescriptor, token: &Token<'_>, out: &mut Vec<u8>) -> bool
     };
     let in_i32 = i128::from(i32::MIN)..=i128::from(i32::MAX);
     match (field.kind(), &token.kind) {
-        (FieldKind::Bool, Kind::Bool(value)) => varint(u64::from(*value), out),
-        (FieldKind::String, Kind::Text(text)) => {
+        (FieldKind::Bool, TokenKind::Bool(value)) => varint(u64::from(*value), out),
+        (FieldKind::String, TokenKind::Text(text)) => {
             write_bytes(number, text.as_bytes(), out);
             true
         }
-        (FieldKind::Bytes, Kind::Text(text)) => match from_base64(text) {
+        (FieldKind::Bytes, TokenKind::Text(text)) => match from_base64(text) {
             Some(bytes) => {
                 write_bytes(number, &bytes, out);
                 true
@@ -183,11 +183,11 @@ fn scalar(field: &FieldDescriptor, token: &Token<'_>, out: &mut Vec<u8>) -> bool
         (FieldKind::Uint64, _) => {
             whole(0..=i128::from(u64::MAX)).is_some_and(|value| varint(value as u64, out))
         }
-        (FieldKind::Enum(of), Kind::Text(name)) => {
+        (FieldKind::Enum(of), TokenKind::Text(name)) => {
             // A name that is not known is passed over like a field that is not.
             enum_number(&of, name).is_none_or(|value| varint(i64::from(value) as u64, out))
         }
-        (FieldKind::Enum(_), Kind::Number) => {
+        (FieldKind::Enum(_), TokenKind::Number) => {
             whole(in_i32).is_some_and(|value| varint(value as u64, out))
         }
         _ => false,
@@ -201,8 +201,8 @@ fn enum_number(of: &EnumDescriptor, name: &str) -> Option<i32> {
 /// A number, or a text that is exactly one.
 fn integer(token: &Token<'_>) -> Option<i128> {
     match &token.kind {
-        Kind::Number => whole_number(&token.raw()),
-        Kind::Text(text) if !text.starts_with('+') => whole_number(text),
+        TokenKind::Number => whole_number(&token.raw()),
+        TokenKind::Text(text) if !text.starts_with('+') => whole_number(text),
         _ => None,
     }
 }

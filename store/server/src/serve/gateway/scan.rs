@@ -38,22 +38,22 @@ impl Finder {
             }
             let start = *self.start.get_or_insert(offset);
             match self.scanner.step(*byte)? {
-                Step::Goes => {}
-                Step::EndsHere => return Ok(Found::Value(start..offset + 1)),
-                Step::EndedBefore => return Ok(Found::Value(start..offset)),
+                ScanStep::Goes => {}
+                ScanStep::EndsHere => return Ok(Found::Value(start..offset + 1)),
+                ScanStep::EndedBefore => return Ok(Found::Value(start..offset)),
             }
         }
         self.seen = bytes.len();
         let Some(start) = self.start else { return Ok(Found::Nothing) };
         // A number ends with what follows it, be it the end of the body.
-        if ended && matches!(self.scanner.step(b' '), Ok(Step::EndedBefore)) {
+        if ended && matches!(self.scanner.step(b' '), Ok(ScanStep::EndedBefore)) {
             return Ok(Found::Value(start..bytes.len()));
         }
         Ok(Found::Incomplete)
     }
 }
 
-enum Step {
+enum ScanStep {
     /// The value goes on.
     Goes,
     /// This byte is its last.
@@ -109,7 +109,7 @@ fn is_space(byte: u8) -> bool {
 
 #[allow(clippy::unnecessary_wraps, reason = "a step of any kind is a result")]
 impl Scanner {
-    fn step(&mut self, byte: u8) -> Result<Step, String> {
+    fn step(&mut self, byte: u8) -> Result<ScanStep, String> {
         match self.state {
             State::Value | State::ValueOrEndOfArray => self.value(byte),
             State::Key | State::KeyOrEndOfObject => self.key(byte),
@@ -120,12 +120,12 @@ impl Scanner {
         }
     }
 
-    fn goes(&mut self, state: State) -> Result<Step, String> {
+    fn goes(&mut self, state: State) -> Result<ScanStep, String> {
         self.state = state;
-        Ok(Step::Goes)
+        Ok(ScanStep::Goes)
     }
 
-    fn push(&mut self, open: Open, state: State) -> Result<Step, String> {
+    fn push(&mut self, open: Open, state: State) -> Result<ScanStep, String> {
         if self.open.len() >= GATEWAY_JSON_DEPTH_MAX {
             return Err("exceeded max depth".into());
         }
@@ -133,9 +133,9 @@ impl Scanner {
         self.goes(state)
     }
 
-    fn value(&mut self, byte: u8) -> Result<Step, String> {
+    fn value(&mut self, byte: u8) -> Result<ScanStep, String> {
         match byte {
-            byte if is_space(byte) => Ok(Step::Goes),
+            byte if is_space(byte) => Ok(ScanStep::Goes),
             b']' if matches!(self.state, State::ValueOrEndOfArray) => self.close(),
             b'{' => self.push(Open::ObjectKey, State::KeyOrEndOfObject),
             b'[' => self.push(Open::Array, State::ValueOrEndOfArray),
@@ -150,9 +150,9 @@ impl Scanner {
         }
     }
 
-    fn key(&mut self, byte: u8) -> Result<Step, String> {
+    fn key(&mut self, byte: u8) -> Result<ScanStep, String> {
         match byte {
-            byte if is_space(byte) => Ok(Step::Goes),
+            byte if is_space(byte) => Ok(ScanStep::Goes),
             b'}' if matches!(self.state, State::KeyOrEndOfObject) => self.close(),
             b'"' => self.goes(State::Text),
             _ => Err(invalid(byte, "looking for beginning of object key string")),
@@ -160,22 +160,22 @@ impl Scanner {
     }
 
     /// The last byte of an object or a list.
-    fn close(&mut self) -> Result<Step, String> {
+    fn close(&mut self) -> Result<ScanStep, String> {
         self.open.pop();
         self.state = State::AfterValue;
-        Ok(if self.open.is_empty() { Step::EndsHere } else { Step::Goes })
+        Ok(if self.open.is_empty() { ScanStep::EndsHere } else { ScanStep::Goes })
     }
 
     /// The last byte of a text or a word.
-    fn end_here(&mut self) -> Result<Step, String> {
+    fn end_here(&mut self) -> Result<ScanStep, String> {
         self.state = State::AfterValue;
-        Ok(if self.open.is_empty() { Step::EndsHere } else { Step::Goes })
+        Ok(if self.open.is_empty() { ScanStep::EndsHere } else { ScanStep::Goes })
     }
 
-    fn after_value(&mut self, byte: u8) -> Result<Step, String> {
-        let Some(open) = self.open.last_mut() else { return Ok(Step::EndedBefore) };
+    fn after_value(&mut self, byte: u8) -> Result<ScanStep, String> {
+        let Some(open) = self.open.last_mut() else { return Ok(ScanStep::EndedBefore) };
         if is_space(byte) {
-            return Ok(Step::Goes);
+            return Ok(ScanStep::Goes);
         }
         match (*open, byte) {
             (Open::ObjectKey, b':') => {
@@ -194,7 +194,7 @@ impl Scanner {
         }
     }
 
-    fn text(&mut self, byte: u8) -> Result<Step, String> {
+    fn text(&mut self, byte: u8) -> Result<ScanStep, String> {
         match (self.state, byte) {
             (State::Escape, b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => {
                 self.goes(State::Text)
@@ -208,11 +208,11 @@ impl Scanner {
             (_, b'"') => self.end_here(),
             (_, b'\\') => self.goes(State::Escape),
             (_, ..b' ') => Err(invalid(byte, "in string literal")),
-            _ => Ok(Step::Goes),
+            _ => Ok(ScanStep::Goes),
         }
     }
 
-    fn word(&mut self, byte: u8, word: &'static str, next: usize) -> Result<Step, String> {
+    fn word(&mut self, byte: u8, word: &'static str, next: usize) -> Result<ScanStep, String> {
         let expected = word.as_bytes()[next];
         if byte != expected {
             let expected = char::from(expected);
@@ -225,13 +225,13 @@ impl Scanner {
         }
     }
 
-    fn number(&mut self, byte: u8) -> Result<Step, String> {
+    fn number(&mut self, byte: u8) -> Result<ScanStep, String> {
         let digit = byte.is_ascii_digit();
         match self.state {
             State::Minus if byte == b'0' => self.goes(State::Zero),
             State::Minus if digit => self.goes(State::Digits),
             State::Minus => Err(invalid(byte, "in numeric literal")),
-            State::Digits if digit => Ok(Step::Goes),
+            State::Digits if digit => Ok(ScanStep::Goes),
             State::Zero | State::Digits if byte == b'.' => self.goes(State::Point),
             State::Point | State::Fraction if digit => self.goes(State::Fraction),
             State::Point => Err(invalid(byte, "after decimal point in numeric literal")),

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 /// One token; commas and colons are left out.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Kind<'a> {
+pub(super) enum TokenKind<'a> {
     ObjectOpen,
     ObjectClose,
     ArrayOpen,
@@ -23,7 +23,7 @@ pub(super) enum Kind<'a> {
 /// A token, where it begins, and how it is written.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Token<'a> {
-    pub(super) kind: Kind<'a>,
+    pub(super) kind: TokenKind<'a>,
     pub(super) start: usize,
     pub(super) raw: &'a [u8],
 }
@@ -72,24 +72,27 @@ impl<'a> Tokens<'a> {
         let start = start.map_or(value.len(), |skip| self.next + skip);
         let Some(first) = value.get(start) else {
             self.next = start;
-            return Ok(Token { kind: Kind::End, start, raw: &[] });
+            return Ok(Token { kind: TokenKind::End, start, raw: &[] });
         };
         let (kind, length) = match first {
-            b'{' => (Kind::ObjectOpen, 1),
-            b'}' => (Kind::ObjectClose, 1),
-            b'[' => (Kind::ArrayOpen, 1),
-            b']' => (Kind::ArrayClose, 1),
-            b't' => (Kind::Bool(true), 4),
-            b'f' => (Kind::Bool(false), 5),
-            b'n' => (Kind::Null, 4),
+            b'{' => (TokenKind::ObjectOpen, 1),
+            b'}' => (TokenKind::ObjectClose, 1),
+            b'[' => (TokenKind::ArrayOpen, 1),
+            b']' => (TokenKind::ArrayClose, 1),
+            b't' => (TokenKind::Bool(true), 4),
+            b'f' => (TokenKind::Bool(false), 5),
+            b'n' => (TokenKind::Null, 4),
             b'"' => {
                 let (text, length) = self.text(start)?;
-                (Kind::Text(text), length)
+                (TokenKind::Text(text), length)
             }
             _ => {
                 let part =
                     |byte: &u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
-                (Kind::Number, value[start..].iter().take_while(|byte| part(byte)).count().max(1))
+                (
+                    TokenKind::Number,
+                    value[start..].iter().take_while(|byte| part(byte)).count().max(1),
+                )
             }
         };
         self.next = (start + length).min(value.len());
@@ -206,9 +209,9 @@ mod tests {
     #[test]
     fn texts_are_unescaped() {
         let mut tokens = Tokens::new(br#""a\n\u00e9\ud83d\ude00\/" 1"#);
-        assert_eq!(tokens.read().unwrap().kind, Kind::Text("a\né😀/".into()));
-        assert_eq!(tokens.read().unwrap().kind, Kind::Number);
-        assert_eq!(tokens.read().unwrap().kind, Kind::End);
+        assert_eq!(tokens.read().unwrap().kind, TokenKind::Text("a\né😀/".into()));
+        assert_eq!(tokens.read().unwrap().kind, TokenKind::Number);
+        assert_eq!(tokens.read().unwrap().kind, TokenKind::End);
     }
 
     #[test]
