@@ -4,11 +4,11 @@
 //! know: types. A newcomer's trap: `y`, `on` and `off` are booleans here, `010` is eight, and aliases
 //! are counted, for a small text can ask for terabytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use granit_parser::{Event, Parser, ScalarStyle, Span, Tag};
 
-use super::json::{NESTING_MAX, Node};
+use super::json::{self, NESTING_MAX, Node};
 
 /// Nodes that aliases and merges may copy in one document.
 const COPIED_NODES_MAX: usize = 100_000;
@@ -24,6 +24,13 @@ pub struct Document {
 
 /// Reads the first document of a YAML text.
 pub fn parse(text: &[u8]) -> Result<Document, String> {
+    // Client libraries send JSON to server-side apply, and its parser is much faster.
+    if text.starts_with(b"{")
+        && let Ok(node) = json::parse(text)
+        && is_same_in_yaml(&node)
+    {
+        return Ok(Document { node, duplicates: None });
+    }
     let text = String::from_utf8_lossy(text);
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let mut reader = Reader {
@@ -43,6 +50,21 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     let duplicates = (!reader.duplicates.is_empty())
         .then(|| format!("yaml: unmarshal errors:\n{}", reader.duplicates.join("\n")));
     Ok(Document { node, duplicates })
+}
+
+/// False if there are duplicate or merge keys, or numbers that YAML may read differently.
+fn is_same_in_yaml(node: &Node) -> bool {
+    match node {
+        Node::Number(text) => text != "-0" && text.parse::<i64>().is_ok(),
+        Node::Array(items) => items.iter().all(is_same_in_yaml),
+        Node::Object(fields) => {
+            let mut keys = BTreeSet::new();
+            fields
+                .iter()
+                .all(|(key, value)| key != "<<" && keys.insert(key) && is_same_in_yaml(value))
+        }
+        Node::Null | Node::Bool(_) | Node::String(_) => true,
+    }
 }
 
 struct Reader<'a> {
@@ -341,6 +363,20 @@ mod tests {
             writeln!(text, "a{level}: &a{level} {open}*a{}{close}", level - 1).unwrap();
         }
         assert_eq!(parse(text.as_bytes()).unwrap_err(), "yaml: exceeded max depth of 100");
+    }
+
+    #[test]
+    fn json_is_read_as_the_yaml_parser_reads_it() {
+        for text in [
+            r#"{"a": [1, -2, "on", null, true, {}], "y": "\u00e9\n", "1": "010"}"#,
+            r#"{"a": [1.0, 1e3, -0, 99999999999999999999]}"#,
+            r#"{"a": [{"b": 1, "b": 2}]}"#,
+            r#"{"<<": {"a": 1}}"#,
+            "{a: on}",
+        ] {
+            // The space avoids the JSON parser.
+            assert_eq!(parse(text.as_bytes()), parse(format!(" {text}").as_bytes()), "{text}");
+        }
     }
 
     #[test]

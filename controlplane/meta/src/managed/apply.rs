@@ -77,7 +77,8 @@ pub fn apply(
         let before = Write { manager: "before-first-apply", ..*write };
         record(rules, &empty(rules), &live, &mut found, &before);
     }
-    let mut object = match request.run(&live, found.clone(), force) {
+    let for_retry = if write.manager == KUBECTL { found.clone() } else { Vec::new() };
+    let mut object = match request.run(&live, found, force) {
         Err(Failure::Conflicts(conflicts)) if write.manager == KUBECTL => {
             let allowed = request.last_applied(&live).unwrap_or_default();
             let rest: Vec<_> =
@@ -85,7 +86,7 @@ pub fn apply(
             if !rest.is_empty() {
                 return Err(conflict_error(rest));
             }
-            request.run(&live, found, true)
+            request.run(&live, for_retry, true)
         }
         other => other,
     }
@@ -151,7 +152,8 @@ impl Request<'_> {
             Failure::Other(ApplyError::Internal(format!("failed to merge config: {why}")))
         })?;
         let manager = self.write.manager(true);
-        let set = field_set(place, self.config).without_trees(&self.write.ignored());
+        let mut set = field_set(place, self.config);
+        set.remove_trees(&self.write.ignored());
         let last = entries.iter().find(|one| one.manager == manager).map(|one| one.set.clone());
         let old_time = entries.iter().find(|one| one.manager == manager).and_then(|one| one.time);
         entries.retain(|one| one.manager != manager);
@@ -190,7 +192,8 @@ impl Request<'_> {
         force: bool,
     ) -> Result<(), Failure> {
         let changes = compare(self.rules.place(), live, object).without(&self.write.ignored());
-        let taken = changes.modified.union(&changes.added);
+        let mut taken = changes.added;
+        taken.extend(changes.modified);
         let mut conflicts = Vec::new();
         for entry in entries.iter().filter(|one| one.manager != *manager) {
             let shared = entry.set.intersection(&taken);
@@ -200,7 +203,8 @@ impl Request<'_> {
             return Err(Failure::Conflicts(conflicts));
         }
         for entry in entries.iter_mut().filter(|one| one.manager != *manager) {
-            entry.set = entry.set.difference(&taken).difference(&changes.removed);
+            entry.set.subtract(&taken);
+            entry.set.subtract(&changes.removed);
         }
         entries.retain(|one| !one.set.is_empty());
         Ok(())

@@ -121,14 +121,7 @@ impl Set {
         out
     }
 
-    /// Without the paths of `other` and all that is below them.
-    pub(super) fn without_trees(&self, other: &Set) -> Set {
-        let mut out = self.clone();
-        out.remove_trees(other);
-        out
-    }
-
-    /// [`Set::without_trees`] in place.
+    /// Removes the paths of `other` and all that is below them.
     pub(super) fn remove_trees(&mut self, other: &Set) {
         self.entries.retain(|step, mine| {
             let Some(theirs) = other.entries.get(step) else { return true };
@@ -241,7 +234,9 @@ mod tests {
         let b = Set::from_json(&json!({"f:a": {}, "f:d": {}}));
         assert_eq!(a.difference(&b).to_json(), json!({"f:a": {"f:b": {}}, "f:c": {}}));
         assert_eq!(a.intersection(&b).to_json(), json!({"f:a": {}}));
-        assert_eq!(a.without_trees(&b).to_json(), json!({"f:c": {}}));
+        let mut pruned = a.clone();
+        pruned.remove_trees(&b);
+        assert_eq!(pruned.to_json(), json!({"f:c": {}}));
         assert_eq!(
             a.union(&b).to_json(),
             json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {}})
