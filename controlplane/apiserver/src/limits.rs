@@ -103,6 +103,12 @@ pub const EAGER_CACHES_MAX: usize = 500;
 /// Writes of one watch that go out at once after a quiet time.
 pub const WATCH_WRITES_BURST: u32 = 16;
 /// Time between further writes, and so the most that an event is held back.
-pub const WATCH_WRITE_INTERVAL: Duration = Duration::from_millis(10);
+pub const WATCH_WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// Initial capacity of the buffer that an object is encoded into.
 pub const TYPICAL_OBJECT_BYTES: usize = 8 * 1024;
+/// Own writes of one resource that are remembered until the store's watch delivers them.
+pub const PENDING_WRITES_MAX: usize = 256;
+/// The largest object among them.
+pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
+/// A JSON list is sent in pieces of about this size, and is never whole in memory.
+pub const LIST_PIECE_BYTES: usize = 56 * 1024;

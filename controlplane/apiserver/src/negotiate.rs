@@ -24,6 +24,7 @@ use crate::cache::Entry;
 use crate::exchange::{self, Response};
 use crate::request::Query;
 use crate::status::ApiError;
+use crate::storage::ManagedFields;
 
 const FORMATS: &[&str] = &["application/json", "application/yaml", protobuf::MEDIA_TYPE];
 
@@ -81,14 +82,18 @@ impl Output {
         Ok(self.respond(status, &shaped))
     }
 
-    /// An answer with a cached object's own bytes, if they are in the form asked for.
-    pub fn verbatim(&self, kind: &Kind, entry: &Entry) -> Option<Response> {
-        let is_plain =
-            self.form.shape == Shape::Object && self.form.format == Format::Json && !self.pretty;
-        (is_plain && kind.is_storage_form()).then(|| {
-            let line = [&entry.encoded[..], b"\n"].concat();
-            exchange::with_type(StatusCode::OK, Format::Json.content_type(), line)
-        })
+    /// Whether the cached bytes of an object of `kind` are in the form asked for.
+    pub fn is_verbatim(&self, kind: &Kind) -> bool {
+        self.form.shape == Shape::Object
+            && self.form.format == Format::Json
+            && !self.pretty
+            && kind.is_storage_form()
+    }
+
+    /// An answer with those bytes.
+    pub fn verbatim(&self, status: StatusCode, entry: &Entry) -> Response {
+        let [head, tail] = entry.encoded.object(self.form.managed);
+        exchange::with_type(status, Format::Json.content_type(), [head, tail, b"\n"].concat())
     }
 
     /// An answer with an object that is neither a table's row nor of the resource's kind.
@@ -104,18 +109,31 @@ impl Output {
         headers: bool,
     ) -> Result<Cow<'a, Value>, ApiError> {
         match self.form.shape {
-            Shape::Object => Ok(Cow::Borrowed(object)),
+            Shape::Object if self.form.managed == ManagedFields::Keep => Ok(Cow::Borrowed(object)),
+            Shape::Object => Ok(Cow::Owned(self.trimmed(object.clone()))),
             Shape::Table(version) => {
                 let mut table = table::table(kind, version, headers, self.include, [object]);
                 table["metadata"] =
                     json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 Ok(Cow::Owned(table))
             }
-            Shape::Metadata(version) => Ok(Cow::Owned(partial_metadata(object, version))),
+            Shape::Metadata(version) => {
+                Ok(Cow::Owned(self.trimmed(partial_metadata(object, version))))
+            }
             Shape::MetadataList(_) => Err(ApiError::not_acceptable_transform(
                 "you requested PartialObjectMetadataList, but the requested object is not a list",
             )),
         }
+    }
+
+    /// The object without what the client asked to drop.
+    fn trimmed(&self, mut object: Value) -> Value {
+        if self.form.managed == ManagedFields::Drop
+            && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
+        {
+            metadata.remove("managedFields");
+        }
+        object
     }
 
     fn respond(&self, status: StatusCode, value: &Value) -> Response {

@@ -159,3 +159,42 @@ def test_a_new_custom_resource_has_its_default_status(bare):
     schema = {"type": "object", "properties": {"status": SIZED | {"default": {"size": 0}}}}
     gates = define(bare, "Gate", None, schema={"openAPIV3Schema": schema}, subresources={"status": {}})
     assert gates.create(named("g", status={"size": 9}))["status"] == {"size": 0}
+
+
+@pytest.mark.parametrize("custom", [False, True])
+def test_a_client_can_do_without_managed_fields(bare, custom):
+    resource = define(bare, "Lean", SIZED) if custom else bare.configmaps
+    selector = {"labelSelector": "lean"}
+
+    def lean(method, name="", shape="", body=None, **params):
+        shape = shape and f";as={shape};g=meta.k8s.io;v=v1"
+        accept = {"Accept": f"application/json{shape};drop=metadata.managedFields"}
+        return bare.request(method, resource.path(name), headers=accept, json=body, params=params).json()
+
+    since = bare.get(resource.path())["metadata"]["resourceVersion"]
+    watch = resource.watch(**selector)
+    body = {
+        "apiVersion": resource.api_version,
+        "kind": resource.kind,
+        "metadata": {"name": "lean", "labels": {"lean": "yes"}},
+    }
+    created = lean("POST", body=body)
+    _, whole = next(watch)
+    managers = whole["metadata"].pop("managedFields")
+    assert created == whole == lean("GET", "lean") == lean("PUT", "lean", body=created)
+    assert resource.get("lean")["metadata"]["managedFields"] == managers
+    for shape in ("", "PartialObjectMetadata"):
+        (item,) = lean("GET", shape=shape and f"{shape}List", **selector)["items"]
+        event = lean("GET", shape=shape, watch=1, timeoutSeconds=1, resourceVersion=since, **selector)
+        assert item["metadata"] == event["object"]["metadata"] == whole["metadata"]
+
+
+def test_a_list_of_many_pieces_arrives_whole(bare):
+    api = bare.within(bare.namespaces.create(named("pieces"))["metadata"]["name"])
+    sizes = [1, 200_000, 30_000, 30_000, 1, 70_000]
+    for number, size in enumerate(sizes):
+        api.configmaps.create(named(f"m{number}", data={"a": "x" * size}))
+    for encoding in ("identity", "gzip"):
+        response = api.request("GET", api.configmaps.path(), headers={"Accept-Encoding": encoding})
+        assert response.headers.get("Content-Encoding", "identity") == encoding
+        assert [len(item["data"]["a"]) for item in response.json()["items"]] == sizes

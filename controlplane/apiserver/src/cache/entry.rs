@@ -4,17 +4,14 @@
 //! resourceVersion, so it can be sent to any JSON client as it is. The protobuf form is kept from the
 //! first time that a list has it.
 
-use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use kijabi_meta::codec::protobuf;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::schema::Type;
 use serde_json::Value;
 
-use crate::limits::TYPICAL_OBJECT_BYTES;
-use crate::storage::{Record, Revision, StoreError, decode};
+use crate::storage::{EncodedObject, Record, Revision, StoreError, decode};
 
 /// The fields that some kind can be selected by; those a kind supports are kept with its objects.
 pub const SELECTABLE: &[&str] = &[
@@ -62,17 +59,13 @@ pub struct Entry {
     /// The revision of its last write.
     pub revision: Revision,
     /// Its labels, sorted by key.
-    pub labels: Vec<(Box<str>, Box<str>)>,
-    /// The fields it can be selected by, with their values.
-    pub fields: Vec<(&'static str, Box<str>)>,
-    /// The object in JSON, with its resourceVersion; kind and apiVersion come first.
-    pub encoded: Bytes,
-    /// Where in `encoded` the rest begins, behind kind and apiVersion.
-    pub rest_at: usize,
+    pub labels: Arc<[(Box<str>, Box<str>)]>,
+    /// The fields it can be selected by, where their values are not empty.
+    pub fields: Arc<[(&'static str, Box<str>)]>,
+    /// The object in JSON.
+    pub encoded: EncodedObject,
     /// The object as a protobuf message, if a list has asked for it.
     pub message: OnceLock<Box<[u8]>>,
-    /// Where in `encoded` the value of `metadata` is.
-    pub metadata_at: Range<usize>,
     /// The object, if [`Entry::shared`] was called.
     pub parsed: OnceLock<Arc<Value>>,
 }
@@ -87,26 +80,18 @@ impl Entry {
         let rules = kind.rules();
         let selectable = SELECTABLE.iter().chain(rules.own_selectable_fields());
         let field = |&field: &&'static str| {
-            let value = rules.selectable_field(object, field)?;
+            let value = rules.selectable_field(object, field).filter(|value| !value.is_empty())?;
             Some((field, value.into_boxed_str()))
         };
-        let (encoded, rest_at, metadata_at) = encode(object);
         Self {
             place: place.into(),
             revision,
             labels: labels.into_iter().flatten().map(label).collect(),
             fields: selectable.filter_map(field).collect(),
-            encoded,
-            rest_at,
-            metadata_at,
+            encoded: EncodedObject::new(object, revision),
             message: OnceLock::new(),
             parsed: OnceLock::new(),
         }
-    }
-
-    /// The object without kind and apiVersion, as the JSON of a list has it: what follows a `{`.
-    pub fn rest(&self) -> &[u8] {
-        self.encoded.get(self.rest_at..).unwrap_or_default()
     }
 
     /// What is kept of a record of the store.
@@ -117,7 +102,7 @@ impl Entry {
 
     /// The object.
     pub fn object(&self) -> Value {
-        serde_json::from_slice(&self.encoded).expect("it was encoded from a JSON value")
+        serde_json::from_slice(self.encoded.bytes()).expect("it was encoded from a JSON value")
     }
 
     /// The object, parsed once and kept: for the few that many requests read.
@@ -125,29 +110,21 @@ impl Entry {
         self.parsed.get_or_init(|| Arc::new(self.object())).clone()
     }
 
-    /// The JSON of its metadata.
-    pub fn metadata(&self) -> &[u8] {
-        &self.encoded[self.metadata_at.clone()]
-    }
-
     /// The object as a protobuf message of its type, without an envelope.
     pub fn message(&self, target: &'static Type) -> &[u8] {
         self.message.get_or_init(|| protobuf::item(&self.object(), target).into())
     }
 
-    /// The same object under a later version, as a watch shows one that went away.
+    /// The same object at another revision.
     pub fn at(&self, revision: Revision) -> Self {
-        let mut object = self.object();
-        object["metadata"]["resourceVersion"] = Value::String(revision.to_string());
-        let (encoded, rest_at, metadata_at) = encode(&object);
         Self {
+            place: self.place.clone(),
             revision,
-            encoded,
-            rest_at,
-            metadata_at,
+            labels: self.labels.clone(),
+            fields: self.fields.clone(),
+            encoded: self.encoded.at(revision),
             message: OnceLock::new(),
             parsed: OnceLock::new(),
-            ..self.clone()
         }
     }
 
@@ -174,55 +151,5 @@ impl Entry {
             "metadata.namespace" => self.namespace(),
             _ => self.fields.iter().find(|(one, _)| *one == field).map_or("", |(_, value)| value),
         }
-    }
-}
-
-/// The JSON of an object with kind and apiVersion first, where the rest begins, and where its metadata is.
-fn encode(object: &Value) -> (Bytes, usize, Range<usize>) {
-    const ALWAYS: &str = "a JSON value always has a JSON form";
-    let mut out = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
-    out.push(b'{');
-    for field in ["kind", "apiVersion"] {
-        if let Some(value) = object.get(field) {
-            out.extend_from_slice(format!("\"{field}\":").as_bytes());
-            serde_json::to_writer(&mut out, value).expect(ALWAYS);
-            out.push(b',');
-        }
-    }
-    let (rest_at, mut metadata_at) = (out.len(), 0..0);
-    let fields = object.as_object().into_iter().flatten();
-    for (key, value) in fields.filter(|(key, _)| !matches!(key.as_str(), "kind" | "apiVersion")) {
-        if out.len() > rest_at {
-            out.push(b',');
-        }
-        serde_json::to_writer(&mut out, key).expect(ALWAYS);
-        out.push(b':');
-        let start = out.len();
-        serde_json::to_writer(&mut out, value).expect(ALWAYS);
-        if key == "metadata" {
-            metadata_at = start..out.len();
-        }
-    }
-    out.push(b'}');
-    // The copy has no spare capacity.
-    (Bytes::copy_from_slice(&out), rest_at, metadata_at)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn an_object_is_encoded_once_for_watches_and_lists() {
-        let object = json!({
-            "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "x"}, "a": ["\"", 1]
-        });
-        let (encoded, rest_at, _) = encode(&object);
-        assert_eq!(serde_json::from_slice::<Value>(&encoded).unwrap(), object);
-        let item = [b"{", &encoded[rest_at..]].concat();
-        let item: Value = serde_json::from_slice(&item).unwrap();
-        assert_eq!(item, json!({"metadata": {"name": "x"}, "a": ["\"", 1]}));
     }
 }

@@ -174,7 +174,8 @@ impl WatchCache {
         let arrivals = self.arrivals(&item);
         if let Some(view) = self.view.get() {
             for one in &arrivals {
-                let object = one.now.as_ref().ok().and_then(|now| now.as_ref().map(Entry::object));
+                let object =
+                    one.now.as_ref().ok().and_then(|now| now.as_deref().map(Entry::object));
                 view.change(&one.place, object.as_ref());
             }
         }
@@ -192,6 +193,7 @@ impl WatchCache {
                 grew
             });
         }
+        self.pending.prune(item.revision);
         // Without the lock, which is what they look for first.
         interest::wake(&asleep);
     }
@@ -202,10 +204,14 @@ impl WatchCache {
         Some(Arrival { revision: change.revision, place, now })
     }
 
-    fn read(&self, record: &Record) -> Result<Entry, StoreError> {
+    fn read(&self, record: &Record) -> Result<Arc<Entry>, StoreError> {
         let place = self.range.rest_of(&record.key).unwrap_or_default();
+        if let Some(write) = self.pending.take(place, &record.value) {
+            return Ok(write.commit(record.revision));
+        }
         // Whoever asks for the object or a list with it gets the same error.
         Entry::read(&self.kind, place, record)
+            .map(Arc::new)
             .inspect_err(|error| tracing::error!(%error, "an object cannot be read"))
     }
 }

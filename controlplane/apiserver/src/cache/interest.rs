@@ -223,7 +223,7 @@ mod tests {
         let revision = next(state);
         let object = json!({"metadata": {}, "spec": {"nodeName": node}});
         let pods = catalogue::lookup("", "v1", "pods").unwrap();
-        let now = Ok(Some(Entry::new(pods, place, revision, &object)));
+        let now = Ok(Some(Arc::new(Entry::new(pods, place, revision, &object))));
         state.apply(vec![Arrival { revision, place: place.into(), now }], revision);
     }
 

@@ -10,6 +10,7 @@ mod feed;
 mod frames;
 mod interest;
 mod node_index;
+mod pending;
 mod selection;
 mod state;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use tokio::sync::{Notify, watch};
 
 pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
+pub use pending::PendingWrite;
 pub use selection::Selection;
 pub use state::{Event, EventKind};
 pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
@@ -34,6 +36,7 @@ use crate::limits::CACHE_FRESH_WAIT;
 use crate::status::ApiError;
 use crate::storage::{Client, KeyRange, Revision, StoreError};
 use interest::Interest;
+use pending::PendingWrites;
 use state::State;
 
 /// Something compiled of a kind's objects: it has changed before the cache says that it has.
@@ -63,6 +66,7 @@ pub struct WatchCache {
     state: RwLock<State>,
     /// Whoever locks both locks the state first.
     interest: Mutex<Interest>,
+    pending: PendingWrites,
     progress: watch::Sender<Progress>,
     waiting: AtomicUsize,
     nudge: Notify,
@@ -95,6 +99,7 @@ impl WatchCache {
             range,
             state: RwLock::new(State::default()),
             interest: Mutex::default(),
+            pending: PendingWrites::default(),
             progress: watch::Sender::new(Progress::default()),
             waiting: AtomicUsize::new(0),
             nudge: Notify::new(),
@@ -133,6 +138,19 @@ impl WatchCache {
     /// The object as the cache has it.
     pub fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<Entry>>, StoreError> {
         self.state.read().get(namespace, name)
+    }
+
+    /// The best guess at the stored object, for a compare-and-swap. It may be ahead of the cache.
+    pub fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
+        let written = self.pending.latest(&place(namespace, name));
+        let written = written.filter(|entry| entry.revision > self.revision());
+        // One that cannot be read here may be mended in the store by now.
+        written.or_else(|| self.get(namespace, name).ok().flatten())
+    }
+
+    /// Encodes an object, in its storage version, that the caller is about to write.
+    pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
+        self.pending.add(Entry::new(&self.kind, &place(namespace, name), Revision(0), object))
     }
 
     /// The selected objects as the cache has them; an error if one of them cannot be read.
@@ -235,6 +253,11 @@ impl WatchCache {
     ) -> Result<Watcher, StoreError> {
         Watcher::open(Arc::clone(self), start, selection)
     }
+}
+
+/// See [`Entry::place`].
+fn place(namespace: &str, name: &str) -> String {
+    if namespace.is_empty() { name.to_owned() } else { [namespace, name].join("/") }
 }
 
 /// Counts one waiting reader for as long as it lives.

@@ -80,12 +80,12 @@ impl Event {
     /// What a watcher is sent of it.
     pub(super) fn shown_bytes(&self) -> usize {
         let shown = self.now.as_ref().or(self.before.as_ref());
-        shown.map_or(0, |entry| entry.encoded.len())
+        shown.map_or(0, |entry| entry.encoded.bytes().len())
     }
 
     /// What it holds beside the objects that there are.
     fn bytes(&self) -> usize {
-        let before = self.before.as_ref().map_or(0, |entry| entry.encoded.len());
+        let before = self.before.as_ref().map_or(0, |entry| entry.encoded.bytes().len());
         // A removal shows the object once more, under its own version.
         if self.now.is_none() { before * 2 } else { before }
     }
@@ -97,7 +97,7 @@ pub(super) struct Arrival {
     pub(super) revision: Revision,
     pub(super) place: Box<str>,
     /// What is there now, if anything; an error if it cannot be read.
-    pub(super) now: Result<Option<Entry>, StoreError>,
+    pub(super) now: Result<Option<Arc<Entry>>, StoreError>,
 }
 
 /// A watch asks for changes that the window has no more.
@@ -131,7 +131,7 @@ impl State {
             match now {
                 Ok(Some(entry)) => {
                     state.by_node.update(None, Some(&entry));
-                    state.objects.insert(place, Arc::new(entry));
+                    state.objects.insert(place, entry);
                 }
                 Ok(None) => {}
                 Err(error) => drop(state.unreadable.insert(place, error)),
@@ -145,7 +145,7 @@ impl State {
         for Arrival { revision, place, now } in arrivals {
             self.unreadable.remove(&place);
             let now = match now {
-                Ok(now) => now.map(Arc::new),
+                Ok(now) => now,
                 Err(error) => {
                     self.by_node.update(self.objects.remove(&place).as_deref(), None);
                     self.unreadable.insert(place, error);
@@ -237,10 +237,7 @@ impl State {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Entry>>, StoreError> {
-        let place = match namespace {
-            "" => name.to_owned(),
-            namespace => format!("{namespace}/{name}"),
-        };
+        let place = super::place(namespace, name);
         match self.unreadable.get(place.as_str()) {
             Some(error) => Err(error.clone()),
             None => Ok(self.objects.get(place.as_str()).cloned()),
@@ -310,26 +307,14 @@ fn within<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use kijabi_meta::selector::LabelSelector;
 
     use super::*;
 
-    fn entry(place: &str, revision: i64, label: &str) -> Entry {
-        let text = format!(
-            r#"{{"metadata":{{"labels":{{"l":"{label}"}},"name":"x","resourceVersion":"{revision}"}}}}"#
-        );
-        Entry {
-            place: place.into(),
-            revision: Revision(revision),
-            labels: vec![("l".into(), label.into())],
-            fields: Vec::new(),
-            encoded: Bytes::from(text),
-            rest_at: 1,
-            message: OnceLock::new(),
-            metadata_at: 0..0,
-            parsed: OnceLock::new(),
-        }
+    fn entry(place: &str, revision: i64, label: &str) -> Arc<Entry> {
+        let object = serde_json::json!({"metadata": {"labels": {"l": label}, "name": "x"}});
+        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        Arc::new(Entry::new(kind, place, Revision(revision), &object))
     }
 
     fn arrival(place: &str, revision: i64) -> Arrival {

@@ -23,7 +23,11 @@ pub(super) fn audit_id(headers: &HeaderMap) -> HeaderValue {
     {
         return id.clone();
     }
-    HeaderValue::from_str(&uuid::Uuid::new_v4().to_string()).expect("a uuid is plain ASCII")
+    // `Uuid::new_v4` would make a system call.
+    let mut random = [0; 16];
+    kijabi_base::rng::fill(&mut random);
+    let id = uuid::Builder::from_random_bytes(random).into_uuid();
+    HeaderValue::from_str(&id.to_string()).expect("a uuid is plain ASCII")
 }
 
 pub(super) fn decorate(

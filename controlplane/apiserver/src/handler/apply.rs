@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use kijabi_meta::codec;
 use kijabi_meta::managed::{self, ApplyError};
+use kijabi_meta::{codec, objectmeta};
 use serde_json::Value;
 
 use super::change::GuaranteedUpdate;
@@ -37,7 +37,7 @@ impl Handlers {
             wish: &mut wish,
         };
         if let Some(changed) = self.change(change).await? {
-            return call.output.object(StatusCode::OK, &call.kind, &changed.object);
+            return changed.response(call, StatusCode::OK);
         }
         if !call.subresource().is_empty() {
             return Err(call.not_found());
@@ -48,7 +48,7 @@ impl Handlers {
         }
         self.authorize_create(call).await?;
         let created = self.insert(call, options, object).await?;
-        call.output.object(StatusCode::CREATED, &call.kind, &created)
+        created.response(call, StatusCode::CREATED)
     }
 }
 
@@ -60,7 +60,7 @@ fn applied(
     duplicates: Option<&str>,
     present: &Value,
 ) -> Result<Value, ApiError> {
-    let tree = tracking::with_write(call, options, |rules, write| {
+    let mut tree = tracking::with_write(call, options, |rules, write| {
         managed::apply(rules, present, config, call.kind.kind, write, options.force)
     })
     .map_err(refused)?;
@@ -71,8 +71,11 @@ fn applied(
         (Some(text), FieldValidation::Warn) => call.warnings.add(text),
         _ => {}
     }
+    // They were written in normal form just now.
+    let entries = tree["metadata"].get_mut("managedFields").map(Value::take).unwrap_or_default();
     let decoded = codec::normal(tree, call.kind.schema_type()).map_err(ApiError::bad_request)?;
     let mut object = decoded.object;
+    objectmeta::set(&mut object, "managedFields", entries);
     object["kind"] = call.kind.kind.into();
     object["apiVersion"] = call.kind.api_version().into();
     decode::match_namespace(call, &mut object)?;

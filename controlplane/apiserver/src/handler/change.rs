@@ -13,12 +13,13 @@ use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::options::WriteOptions;
+use super::write::{PreparedWrite, Written};
 use super::{Call, Handlers, create, finalizers, is_terminating, managed, meta, scale};
 use crate::admission::{Operation, Reservation};
 use crate::limits::UPDATE_TRIES_MAX;
 use crate::registry::Registry;
 use crate::status::ApiError;
-use crate::storage::{Cas, Record, Revision, encode};
+use crate::storage::{Cas, Record, Revision};
 
 /// A stored object in the form of the kind that is asked for.
 #[derive(Clone, Debug)]
@@ -74,20 +75,10 @@ pub(super) struct GuaranteedUpdate<'a> {
     pub(super) wish: &'a mut Wish<'a>,
 }
 
-/// What became of it.
-#[derive(Debug)]
-pub(super) struct Changed {
-    /// The object now, or as it was when it was removed.
-    pub(super) object: Value,
-}
-
 enum Plan {
     Keep(Value),
-    Write {
-        object: Value,
-        /// The same as it is stored.
-        bytes: Vec<u8>,
-    },
+    DryRun(Value),
+    Write(PreparedWrite),
     Remove(Value),
 }
 
@@ -96,11 +87,10 @@ impl Handlers {
     pub(super) async fn change(
         &self,
         mut change: GuaranteedUpdate<'_>,
-    ) -> Result<Option<Changed>, ApiError> {
+    ) -> Result<Option<Written>, ApiError> {
         let call = change.call;
         let registry = self.registry();
-        // One that cannot be read there may be mended in the store by now.
-        let cached = registry.cache(&call.kind)?.get(&call.namespace, &call.name).ok().flatten();
+        let cached = registry.cache(&call.kind)?.latest(&call.namespace, &call.name);
         let mut present = None;
         if let Some(entry) = cached {
             let object = registry.shown(&call.kind, entry.object()).await?;
@@ -125,11 +115,14 @@ impl Handlers {
                 }
             }
             let (plan, taken) = plan?;
+            let expected = stored.revision;
+            // Not kept while the store works: see `write.rs`.
+            drop(present);
             // If the store does not answer, the change may be there: what was taken stays taken.
-            match self.carry_out(call, change.options, plan, stored.revision).await? {
-                Ok(object) => {
+            match self.carry_out(call, plan, expected).await? {
+                Ok(written) => {
                     taken.commit().await;
-                    return Ok(Some(Changed { object }));
+                    return Ok(Some(written));
                 }
                 Err(record) => {
                     taken.abort().await;
@@ -145,37 +138,25 @@ impl Handlers {
     async fn carry_out(
         &self,
         call: &Call,
-        options: &WriteOptions,
         plan: Plan,
         expected: Revision,
-    ) -> Result<Result<Value, Option<Record>>, ApiError> {
+    ) -> Result<Result<Written, Option<Record>>, ApiError> {
         let registry = self.registry();
         let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
-        let (mut object, outcome) = match plan {
-            Plan::Keep(object) => return Ok(Ok(object)),
-            Plan::Write { object, .. } | Plan::Remove(object) if options.dry_run => {
-                return Ok(Ok(object));
-            }
-            Plan::Remove(object) => {
-                let outcome = registry.client().delete(&key, expected).await?;
-                if matches!(outcome, Cas::Done(_)) {
+        match plan {
+            Plan::Keep(object) | Plan::DryRun(object) => Ok(Ok(Written::Object(object))),
+            Plan::Remove(object) => match registry.client().delete(&key, expected).await? {
+                Cas::Changed(record) => Ok(Err(record)),
+                Cas::Done(revision) => {
                     let attributes = call.attributes(Operation::Delete, &call.name, None, false);
                     self.admission().release(&attributes, &object).await;
+                    registry.settle(&call.kind, revision).await;
+                    Ok(Ok(Written::at(object, revision)))
                 }
-                (object, outcome)
-            }
-            Plan::Write { object, bytes } => {
+            },
+            Plan::Write(prepared) => {
                 let lease = registry.lease(&call.kind).await?;
-                let outcome = registry.client().replace(&key, expected, bytes, lease).await?;
-                (object, outcome)
-            }
-        };
-        match outcome {
-            Cas::Changed(record) => Ok(Err(record)),
-            Cas::Done(revision) => {
-                registry.settle(&call.kind, revision).await;
-                objectmeta::set(&mut object, "resourceVersion", revision.to_string().into());
-                Ok(Ok(object))
+                self.write(call, &key, expected, lease, prepared).await
             }
         }
     }
@@ -194,16 +175,21 @@ impl Handlers {
         if new == *old && !stored.is_stale {
             return Ok((Plan::Keep(new), Reservation::none()));
         }
-        let call = change.call;
+        let (call, dry_run) = (change.call, change.options.dry_run);
         if is_finished(&call.kind, &new, old) {
-            return Ok((Plan::Remove(new), Reservation::none()));
+            let plan = if dry_run { Plan::DryRun(new) } else { Plan::Remove(new) };
+            return Ok((plan, Reservation::none()));
         }
-        let dry_run = change.options.dry_run;
         let attributes = call.attributes(Operation::Update, &call.name, Some(old), dry_run);
         let taken = self.admission().reserve(&attributes, &mut new).await?;
-        let bytes = self.registry().stored(&call.kind, &new).await.map(|stored| encode(&stored));
-        match bytes {
-            Ok(bytes) => Ok((Plan::Write { object: new, bytes }, taken)),
+        let plan = if dry_run {
+            // A conversion webhook may still refuse it.
+            self.registry().stored(&call.kind, &new).await.map(drop).map(|()| Plan::DryRun(new))
+        } else {
+            self.prepare_write(call, &call.name, new).await.map(Plan::Write)
+        };
+        match plan {
+            Ok(plan) => Ok((plan, taken)),
             Err(error) => {
                 taken.abort().await;
                 Err(error)

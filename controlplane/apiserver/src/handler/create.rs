@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::change::{self, Stored};
 use super::options::WriteOptions;
+use super::write::Written;
 use super::{Call, Handlers, decode, is_terminating, managed, meta, new_uid, review, timestamp};
 use crate::admission::Operation;
 use crate::body::RequestBody;
@@ -19,7 +20,7 @@ use crate::limits::GENERATE_NAME_TRIES;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
-use crate::storage::{Cas, encode};
+use crate::storage::Revision;
 
 const SUFFIX_LENGTH: usize = 5;
 /// What a generated name may hold: no vowels, so no words.
@@ -39,7 +40,7 @@ impl Handlers {
         call.kind.rules().default(&mut object);
         managed::created(call, &options, &mut object);
         let stored = self.insert(call, &options, object).await?;
-        call.output.object(StatusCode::CREATED, &call.kind, &stored)
+        stored.response(call, StatusCode::CREATED)
     }
 
     /// A PUT or an apply that turns out to create the object needs the right to `create` as well.
@@ -55,7 +56,7 @@ impl Handlers {
         call: &Call,
         options: &WriteOptions,
         mut object: Value,
-    ) -> Result<Value, ApiError> {
+    ) -> Result<Written, ApiError> {
         let given = meta(&object, "name").to_owned();
         if call.kind.custom.as_ref().is_some_and(|custom| custom.is_terminating()) {
             let why = "create not allowed while custom resource definition is terminating";
@@ -72,9 +73,12 @@ impl Handlers {
         }
         fill_metadata(&mut object);
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
+        // Kinds derive fields from the name, so each name starts from the unprepared object.
+        let unprepared = generates.then(|| object.to_string());
+        let mut first = Some(object);
         for tries_left in (0..GENERATE_NAME_TRIES).rev() {
-            // Kinds derive fields from the name, so each name starts from the unprepared object.
-            let mut object = if generates { object.clone() } else { object.take() };
+            let again = || serde_json::from_str(unprepared.as_ref()?).ok();
+            let Some(mut object) = first.take().or_else(again) else { break };
             if generates {
                 let name = generated_name(meta(&object, "generateName"));
                 objectmeta::set(&mut object, "name", name.into());
@@ -82,69 +86,68 @@ impl Handlers {
             call.kind.rules().prepare_create(&mut object);
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
             call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
-            match self.store_new(call, options, &mut object).await {
+            let name = meta(&object, "name").to_owned();
+            match self.store_new(call, options, object).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
                     if tries_left == 0 {
-                        let name = meta(&object, "name");
-                        return Err(ApiError::generate_name_conflict(call.resource(), name));
+                        return Err(ApiError::generate_name_conflict(call.resource(), &name));
                     }
                 }
-                other => return other.map(|()| object),
+                other => return other,
             }
         }
         Err(ApiError::internal("no name was tried"))
     }
 
-    /// Checks the final object and writes it.
+    /// Checks the final object and writes it, unless this is a dry run.
     async fn store_new(
         &self,
         call: &Call,
         options: &WriteOptions,
-        object: &mut Value,
-    ) -> Result<(), ApiError> {
-        let name = meta(object, "name").to_owned();
+        mut object: Value,
+    ) -> Result<Written, ApiError> {
+        let name = meta(&object, "name").to_owned();
         let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);
         let namespaced = call.kind.namespaced;
         let mut errors = if call.kind.rules().takes_any_finalizer() {
-            objectmeta::validate_any_create(object, namespaced, name_rule)
+            objectmeta::validate_any_create(&object, namespaced, name_rule)
         } else {
-            objectmeta::validate_create(object, namespaced, name_rule)
+            objectmeta::validate_create(&object, namespaced, name_rule)
         };
-        errors.extend(call.kind.rules().validate_create(object));
+        errors.extend(call.kind.rules().validate_create(&object));
         if !errors.is_empty() {
             return Err(call.invalid(&name, &errors));
         }
         let shown = options.for_create();
         let attributes = call.attributes(Operation::Create, &name, None, options.dry_run);
         let attributes = attributes.with_options(&shown);
-        self.admission().validate(&attributes, Some(object)).await?;
-        for text in call.kind.rules().warnings(object, None) {
+        self.admission().validate(&attributes, Some(&object)).await?;
+        for text in call.kind.rules().warnings(&object, None) {
             call.warnings.add(text);
         }
         let key = Registry::key(&call.kind, &call.namespace, &name)?;
         if options.dry_run {
-            self.admission().reserve(&attributes, object).await?.commit().await;
+            self.admission().reserve(&attributes, &mut object).await?.commit().await;
             let there = change::read(self.registry(), &call.kind, &call.namespace, &name).await?;
-            return there.map_or(Ok(()), |there| Err(exists(call, &name, &there)));
+            return there
+                .map_or(Ok(Written::Object(object)), |there| Err(exists(call, &name, &there)));
         }
         let lease = self.registry().lease(&call.kind).await?;
-        let taken = self.admission().reserve(&attributes, object).await?;
-        let bytes = match self.registry().stored(&call.kind, object).await {
-            Ok(stored) => encode(&stored),
+        let taken = self.admission().reserve(&attributes, &mut object).await?;
+        let prepared = match self.prepare_write(call, &name, object).await {
+            Ok(prepared) => prepared,
             Err(error) => {
                 taken.abort().await;
                 return Err(error);
             }
         };
         // If the store does not answer, the object may be there: what was taken stays taken.
-        match self.registry().client().create(&key, bytes, lease).await? {
-            Cas::Done(revision) => {
+        match self.write(call, &key, Revision(0), lease, prepared).await? {
+            Ok(written) => {
                 taken.commit().await;
-                self.registry().settle(&call.kind, revision).await;
-                objectmeta::set(object, "resourceVersion", revision.to_string().into());
-                Ok(())
+                Ok(written)
             }
-            Cas::Changed(there) => {
+            Err(there) => {
                 taken.abort().await;
                 let there = Stored::of(self.registry(), &call.kind, there).await?;
                 let unknown = || ApiError::already_exists(call.resource(), &name);

@@ -105,7 +105,8 @@ impl Handlers {
         let noted = self.change(change).await?.ok_or_else(|| call.not_found())?;
         let mut delete = delete.clone();
         if expected.is_some() || delete.resource_version.is_some() {
-            delete.resource_version = Some(meta(&noted.object, "resourceVersion").to_owned());
+            delete.resource_version =
+                Some(meta(&noted.into_object(), "resourceVersion").to_owned());
         }
         self.remove(call, &call.name, &delete).await.map(drop)
     }

@@ -29,6 +29,7 @@ mod usage;
 mod watch;
 mod watch_frame;
 mod watch_stream;
+mod write;
 
 #[cfg(test)]
 mod tests;
@@ -125,8 +126,8 @@ impl Handlers {
         call.check_verb()?;
         match (call.info.subresource.as_str(), call.info.verb) {
             ("", _) if components::is_asked(&call) => self.component_statuses(&call).await,
-            ("", "get") if usage::is_measured(&call) => self.get_usage(&call).await,
-            ("", "list") if usage::is_measured(&call) => self.list_usage(&call).await,
+            ("", "get") if usage::is_measured(&call) => Box::pin(self.get_usage(&call)).await,
+            ("", "list") if usage::is_measured(&call) => Box::pin(self.list_usage(&call)).await,
             ("", "get") => self.get(&call).await,
             ("", "list") => self.list(&call).await,
             ("", "watch") => self.watch(&call).await,
@@ -164,7 +165,9 @@ impl Handlers {
     async fn get(&self, call: &Call) -> Result<Response, ApiError> {
         let version = call.info.query.get("resourceVersion").unwrap_or_default();
         let cache = self.registry().cache(&call.kind)?;
-        let verbatim = |entry: &Entry| call.output.verbatim(&call.kind, entry);
+        let verbatim = |entry: &Entry| {
+            call.output.is_verbatim(&call.kind).then(|| call.output.verbatim(StatusCode::OK, entry))
+        };
         let stored = if version.is_empty() {
             let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
             let record =

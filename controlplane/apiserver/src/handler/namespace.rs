@@ -50,6 +50,6 @@ impl Handlers {
             wish: &mut wish,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        Ok(Removed { object: changed.object, gone: false })
+        Ok(Removed { object: changed.into_object(), gone: false })
     }
 }

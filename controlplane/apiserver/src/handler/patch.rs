@@ -135,6 +135,6 @@ impl Handlers {
             wish: &mut wish,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        call.output.object(StatusCode::OK, &call.kind, &changed.object)
+        changed.response(call, StatusCode::OK)
     }
 }

@@ -94,7 +94,7 @@ impl Handlers {
             wish: &mut wish,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.object)))
+        Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.into_object())))
     }
 
     /// Carries the replicas of the wished Scale over to the object.
@@ -125,7 +125,7 @@ impl Handlers {
             wish: &mut wish,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.object)))
+        Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.into_object())))
     }
 }
 

@@ -32,7 +32,7 @@ impl Handlers {
             wish: &mut wish,
         };
         if let Some(changed) = self.change(change).await? {
-            return call.output.object(StatusCode::OK, &call.kind, &changed.object);
+            return changed.response(call, StatusCode::OK);
         }
         if rules != Rules::Object || !call.kind.rules().may_create_on_update() {
             return Err(call.not_found());
@@ -40,7 +40,7 @@ impl Handlers {
         managed::created(call, &options, &mut object);
         self.authorize_create(call).await?;
         let created = self.insert(call, &options, object).await?;
-        call.output.object(StatusCode::CREATED, &call.kind, &created)
+        created.response(call, StatusCode::CREATED)
     }
 }
 

@@ -53,7 +53,7 @@ impl EventWriter {
     fn frame(&mut self, event: &WatchedEvent) -> Bytes {
         let headers = std::mem::take(&mut self.headers);
         let write = || {
-            let mut out = BytesMut::with_capacity(event.entry.encoded.len() + AROUND_BYTES);
+            let mut out = BytesMut::with_capacity(event.entry.encoded.bytes().len() + AROUND_BYTES);
             self.event(&mut out, event, headers);
             out.freeze()
         };
@@ -70,7 +70,8 @@ impl EventWriter {
             let head = format!(
                 r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#
             );
-            put_json(out, event_type, &[head.as_bytes(), event.entry.metadata(), b"}"].concat());
+            let [first, second] = event.entry.encoded.metadata(self.output.form.managed);
+            put_json(out, event_type, &[head.as_bytes(), first, second, b"}"]);
         } else if self.output.form.shape != Shape::Object || !kind.is_storage_form() {
             let object = served(kind, event.entry.object());
             self.put(out, event_type, &self.shaped(&object, headers));
@@ -85,7 +86,7 @@ impl EventWriter {
             let object = protobuf::enveloped(&kind.api_version(), kind.kind, &message);
             out.put_slice(&protobuf::watch_frame(event_type, &object));
         } else {
-            put_json(out, event_type, &event.entry.encoded);
+            put_json(out, event_type, &event.entry.encoded.object(self.output.form.managed));
         }
     }
 
@@ -95,7 +96,7 @@ impl EventWriter {
             let object = protobuf::encode_named(object).unwrap_or_default();
             out.put_slice(&protobuf::watch_frame(event_type, &object));
         } else {
-            put_json(out, event_type, object.to_string().as_bytes());
+            put_json(out, event_type, &[object.to_string().as_bytes()]);
         }
     }
 
@@ -133,11 +134,13 @@ impl EventWriter {
     }
 }
 
-fn put_json(out: &mut BytesMut, event_type: &str, object: &[u8]) {
+fn put_json(out: &mut BytesMut, event_type: &str, object: &[&[u8]]) {
     out.put_slice(b"{\"type\":\"");
     out.put_slice(event_type.as_bytes());
     out.put_slice(b"\",\"object\":");
-    out.put_slice(object);
+    for part in object {
+        out.put_slice(part);
+    }
     out.put_slice(b"}\n");
 }
 

@@ -6,6 +6,8 @@
 
 use kijabi_meta::codec::protobuf;
 
+use crate::storage::ManagedFields;
+
 /// How values are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -64,11 +66,13 @@ pub struct Negotiated {
     pub format: Format,
     /// The shape.
     pub shape: Shape,
+    /// Only JSON objects and their metadata can be had without managed fields.
+    pub managed: ManagedFields,
 }
 
 impl Default for Negotiated {
     fn default() -> Self {
-        Self { format: Format::Json, shape: Shape::Object }
+        Self { format: Format::Json, shape: Shape::Object, managed: ManagedFields::Keep }
     }
 }
 
@@ -91,7 +95,7 @@ pub(super) fn names_a_format(header: &str) -> bool {
     header.split(',').filter_map(Clause::parse).any(|clause| clause.format().is_some())
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Clause<'a> {
     media_type: &'a str,
     quality: u32,
@@ -99,14 +103,14 @@ struct Clause<'a> {
     version: &'a str,
     group: &'a str,
     stream: &'a str,
+    drop: &'a str,
 }
 
 impl<'a> Clause<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let mut parts = text.split(';').map(str::trim);
         let media_type = parts.next().filter(|one| !one.is_empty())?;
-        let mut clause =
-            Self { media_type, quality: 1_000, target: "", version: "", group: "", stream: "" };
+        let mut clause = Self { media_type, quality: 1_000, ..Self::default() };
         for part in parts {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             match name.trim() {
@@ -114,6 +118,7 @@ impl<'a> Clause<'a> {
                 "v" => clause.version = value.trim(),
                 "g" => clause.group = value.trim(),
                 "stream" => clause.stream = value.trim(),
+                "drop" => clause.drop = value.trim(),
                 "q" => {
                     let quality = value.trim().parse::<f64>().unwrap_or(1.0);
                     clause.quality = (quality.clamp(0.0, 1.0) * 1_000.0) as u32;
@@ -147,7 +152,12 @@ impl<'a> Clause<'a> {
                 offer.metadata && (version == "v1" || format != Format::Protobuf)
             }
         };
-        had.then_some(Negotiated { format, shape })
+        // Differs from Kubernetes: 1.36 ignores `drop`, which KEP-5958 adds to a later release.
+        let drops = format == Format::Json
+            && !matches!(shape, Shape::Table(_))
+            && self.drop.split('+').any(|path| path == "metadata.managedFields");
+        let managed = if drops { ManagedFields::Drop } else { ManagedFields::Keep };
+        had.then_some(Negotiated { format, shape, managed })
     }
 
     fn shape(&self) -> Option<Shape> {
@@ -179,8 +189,10 @@ mod tests {
     fn the_first_form_that_is_had_wins() {
         let all = Offer { protobuf: true, tables: true, metadata: true };
         let custom = Offer { protobuf: false, ..all };
-        let json = |shape| Some(Negotiated { format: Format::Json, shape });
-        let protobuf = |shape| Some(Negotiated { format: Format::Protobuf, shape });
+        let json =
+            |shape| Some(Negotiated { format: Format::Json, shape, ..Negotiated::default() });
+        let protobuf =
+            |shape| Some(Negotiated { format: Format::Protobuf, shape, ..Negotiated::default() });
         for (header, want) in [
             ("", json(Shape::Object)),
             ("*/*", json(Shape::Object)),
@@ -202,7 +214,14 @@ mod tests {
                 "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
                 protobuf(Shape::Metadata("v1")),
             ),
-            ("application/yaml", Some(Negotiated { format: Format::Yaml, shape: Shape::Object })),
+            (
+                "application/yaml",
+                Some(Negotiated {
+                    format: Format::Yaml,
+                    shape: Shape::Object,
+                    ..Negotiated::default()
+                }),
+            ),
             (
                 "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json",
                 json(Shape::Table("v1")),
@@ -219,7 +238,11 @@ mod tests {
             ),
             (
                 "application/json;q=0.1,application/yaml;q=0.9",
-                Some(Negotiated { format: Format::Yaml, shape: Shape::Object }),
+                Some(Negotiated {
+                    format: Format::Yaml,
+                    shape: Shape::Object,
+                    ..Negotiated::default()
+                }),
             ),
             ("application/json;q=0", None),
         ] {

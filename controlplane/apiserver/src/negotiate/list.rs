@@ -4,10 +4,14 @@
 //! list have no kind and apiVersion, but for those of custom resources; the cached bytes are laid out so
 //! that they can be left out without decoding anything.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use http::StatusCode;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use kijabi_meta::codec::protobuf;
 use kijabi_meta::kind::Kind;
 use serde_json::{Map, Value, json};
@@ -15,8 +19,9 @@ use serde_json::{Map, Value, json};
 use super::{Format, Output, Shape, partial_metadata, table};
 use crate::cache::Entry;
 use crate::exchange::{self, Response};
+use crate::limits::{LIST_PIECE_BYTES, TYPICAL_OBJECT_BYTES};
 use crate::status::ApiError;
-use crate::storage::Revision;
+use crate::storage::{ManagedFields, Revision};
 
 /// The metadata of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,15 +78,18 @@ impl Output {
             (Shape::Object, ListWriter::Cached(entries))
                 if self.form.format == Format::Json && !self.pretty =>
             {
-                let body = join(kind, meta, &entries);
+                let body = JsonList::new(kind, meta, entries, self.form.managed).boxed_unsync();
                 let content_type = self.form.format.content_type();
-                return Ok(exchange::with_type(StatusCode::OK, content_type, body));
+                return Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| body));
             }
             (Shape::Object, items) if self.form.format == Format::Protobuf => {
                 let body = protobuf_list(kind, meta, &items);
                 return Ok(exchange::with_type(StatusCode::OK, protobuf::MEDIA_TYPE, body));
             }
-            (Shape::Object, items) => plain_list(kind, meta, items.objects()),
+            (Shape::Object, items) => {
+                let objects = items.objects().into_iter().map(|object| self.trimmed(object));
+                plain_list(kind, meta, objects.collect())
+            }
             (Shape::Table(version), items) => {
                 let objects = items.objects();
                 let mut table = table::table(kind, version, true, self.include, &objects);
@@ -90,7 +98,8 @@ impl Output {
             }
             (Shape::MetadataList(version), items) => {
                 let objects = items.objects();
-                let parts = objects.iter().map(|object| partial_metadata(object, version));
+                let parts =
+                    objects.iter().map(|object| self.trimmed(partial_metadata(object, version)));
                 json!({
                     "kind": "PartialObjectMetadataList",
                     "apiVersion": format!("meta.k8s.io/{version}"),
@@ -147,21 +156,72 @@ fn protobuf_list(kind: &Kind, meta: &ListMeta, items: &ListWriter) -> Vec<u8> {
     }
 }
 
-/// The same as [`plain_list`] from cached bytes, without decoding them.
-fn join(kind: &Kind, meta: &ListMeta, entries: &[Arc<Entry>]) -> Bytes {
-    let size: usize = entries.iter().map(|entry| entry.rest().len() + 2).sum();
-    let mut out = BytesMut::with_capacity(size + 256);
-    let head = format!(
-        "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{},\"items\":[",
-        kind.list_kind(),
-        kind.api_version(),
-        meta.value()
-    );
-    out.put_slice(head.as_bytes());
-    for (at, entry) in entries.iter().enumerate() {
-        out.put_slice(if at == 0 { b"{" } else { b",{" });
-        out.put_slice(entry.rest());
+/// The same as [`plain_list`] from cached bytes, copied piece by piece as the client reads.
+struct JsonList {
+    /// Empty once it is sent.
+    head: String,
+    entries: std::vec::IntoIter<Arc<Entry>>,
+    managed: ManagedFields,
+    /// Bytes not sent yet.
+    remaining: usize,
+}
+
+impl JsonList {
+    const TAIL: &[u8] = b"]}\n";
+
+    fn new(kind: &Kind, meta: &ListMeta, entries: Vec<Arc<Entry>>, managed: ManagedFields) -> Self {
+        let head = format!(
+            r#"{{"kind":"{}","apiVersion":"{}","metadata":{},"items":["#,
+            kind.list_kind(),
+            kind.api_version(),
+            meta.value()
+        );
+        let items = entries.iter().flat_map(|entry| entry.encoded.item(managed));
+        let braces_and_commas = (entries.len() * 2).saturating_sub(1);
+        let remaining = head.len()
+            + items.map(<[u8]>::len).sum::<usize>()
+            + braces_and_commas
+            + Self::TAIL.len();
+        Self { head, entries: entries.into_iter(), managed, remaining }
     }
-    out.put_slice(b"]}\n");
-    out.freeze()
+
+    fn next_piece(&mut self) -> Bytes {
+        let mut out =
+            Vec::with_capacity(self.remaining.min(LIST_PIECE_BYTES + TYPICAL_OBJECT_BYTES));
+        out.extend_from_slice(std::mem::take(&mut self.head).as_bytes());
+        while out.len() < LIST_PIECE_BYTES
+            && let Some(entry) = self.entries.next()
+        {
+            let [head, tail] = entry.encoded.item(self.managed);
+            let comma: &[u8] = if self.entries.len() > 0 { b"," } else { b"" };
+            for part in [b"{", head, tail, comma] {
+                out.extend_from_slice(part);
+            }
+        }
+        if self.entries.len() == 0 {
+            out.extend_from_slice(Self::TAIL);
+        }
+        self.remaining -= out.len();
+        out.into()
+    }
+}
+
+impl Body for JsonList {
+    type Data = Bytes;
+    type Error = std::io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
+        Poll::Ready((self.remaining > 0).then(|| Ok(Frame::data(self.next_piece()))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.remaining == 0
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.remaining as u64)
+    }
 }

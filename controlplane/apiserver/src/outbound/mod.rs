@@ -176,7 +176,9 @@ impl Destination {
         timeout: Duration,
     ) -> Result<Reply, String> {
         let target = format!("{}?timeout={}s", self.path, timeout.as_secs());
-        let outcome = tokio::time::timeout(timeout, self.exchange(objects, &target, body)).await;
+        // Boxed, or every request's future would have room for a TLS handshake.
+        let exchange = Box::pin(self.exchange(objects, &target, body));
+        let outcome = tokio::time::timeout(timeout, exchange).await;
         let outcome = outcome.unwrap_or_else(|_| {
             // Whoever is silent may be gone; the next call finds out with a new connection.
             self.connections.forget();

@@ -119,7 +119,7 @@ impl Client {
     /// Finds out what is needed to read what is encrypted.
     pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         match &self.encryption {
-            Some(encryption) => encryption.learn(sealed).await,
+            Some(encryption) => Box::pin(encryption.learn(sealed)).await,
             None => Ok(()),
         }
     }

@@ -6,6 +6,7 @@
 
 mod client;
 mod compactor;
+mod encoded;
 mod encryption;
 mod error;
 mod key;
@@ -19,6 +20,7 @@ mod watch;
 
 pub use client::{Cas, Client, Page};
 pub use compactor::{history, run_compactor};
+pub use encoded::{EncodedObject, ManagedFields};
 pub use encryption::Encryption;
 pub use error::StoreError;
 pub use key::{Key, KeyRange};

@@ -8,10 +8,9 @@
 use bytes::Bytes;
 use kijabi_meta::custom::old_form;
 use kijabi_meta::{catalogue, codec};
-use serde::{Serialize, Serializer};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::{Revision, StoreError, encryption};
+use super::{EncodedObject, Revision, StoreError, encryption};
 
 /// One key with its value as the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,40 +73,7 @@ fn defaulted(mut object: Value) -> Value {
 
 /// The bytes to store for `object`.
 pub fn encode(object: &Value) -> Vec<u8> {
-    let mut out = Vec::with_capacity(crate::limits::TYPICAL_OBJECT_BYTES);
-    serde_json::to_writer(&mut out, &Stored(object)).expect("a JSON value always has a JSON form");
-    out
-}
-
-/// An object without what is not stored of it.
-struct Stored<'a>(&'a Value);
-
-/// One of its fields.
-enum Part<'a> {
-    Metadata(&'a Map<String, Value>),
-    Other(&'a Value),
-}
-
-impl Serialize for Stored<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Value::Object(fields) = self.0 else { return self.0.serialize(serializer) };
-        serializer.collect_map(fields.iter().map(|(name, value)| match value {
-            Value::Object(metadata) if name == "metadata" => (name, Part::Metadata(metadata)),
-            other => (name, Part::Other(other)),
-        }))
-    }
-}
-
-impl Serialize for Part<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let is_stored = |name: &str| !matches!(name, "resourceVersion" | "selfLink");
-        match self {
-            Self::Other(value) => value.serialize(serializer),
-            Self::Metadata(fields) => {
-                serializer.collect_map(fields.iter().filter(|(name, _)| is_stored(name)))
-            }
-        }
-    }
+    EncodedObject::new(object, Revision(0)).stored().concat()
 }
 
 #[cfg(test)]
@@ -120,7 +86,7 @@ mod tests {
     fn the_version_is_not_stored_but_comes_from_the_revision() {
         let object = json!({"metadata": {"name": "x", "resourceVersion": "3"}, "data": {"a": "b"}});
         let stored = encode(&object);
-        assert_eq!(stored, br#"{"data":{"a":"b"},"metadata":{"name":"x"}}"#);
+        assert_eq!(stored, br#"{"metadata":{"name":"x"},"data":{"a":"b"}}"#);
         let back = decode(b"/k", &stored, Revision(7)).unwrap();
         assert_eq!(back["metadata"]["resourceVersion"], "7");
     }
