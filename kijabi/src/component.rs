@@ -9,11 +9,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use http::header::{ACCEPT, HeaderValue};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
 use kube::Client;
+use kube::client::{Body, ClientBuilder};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::signal::unix::{SignalKind, signal};
+use tower::util::MapRequestLayer;
 
 /// Signals this soon after the first one belong to it.
 const SAME_REQUEST: Duration = Duration::from_millis(500);
@@ -82,15 +85,34 @@ async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<
     Ok(config)
 }
 
+fn connect(config: kube::Config) -> anyhow::Result<Client> {
+    let builder = ClientBuilder::try_from(config).context("the kubeconfig cannot be used")?;
+    Ok(builder.with_layer(&MapRequestLayer::new(drop_managed_fields)).build())
+}
+
+/// Asks for objects without `managedFields` (KEP-5958). No role reads them, and they are much of the
+/// cost of decoding a pod. Servers that do not know the parameter ignore it.
+fn drop_managed_fields(mut request: http::Request<Body>) -> http::Request<Body> {
+    const JSON: &str = "application/json";
+    let accept = request.headers().get(ACCEPT).map_or(Ok(JSON), HeaderValue::to_str);
+    if let Ok(accept) = accept
+        && (accept == JSON || accept.contains(";as=PartialObjectMetadata"))
+        && let Ok(accept) = format!("{accept};drop=metadata.managedFields").try_into()
+    {
+        request.headers_mut().insert(ACCEPT, accept);
+    }
+    request
+}
+
 /// A client of the API server from the text of a kubeconfig.
 pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
-    Client::try_from(config(kubeconfig, None).await?).context("the kubeconfig cannot be used")
+    connect(config(kubeconfig, None).await?)
 }
 
 /// The same, by another address than the kubeconfig's.
 pub(crate) async fn client_via(kubeconfig: &str, server: SocketAddr) -> anyhow::Result<Client> {
     let config = config(kubeconfig, Some(server)).await?;
-    Client::try_from(config).context("the kubeconfig cannot be used")
+    connect(config)
 }
 
 /// A client that trusts the kubeconfig's server but presents none of its credentials.
@@ -100,7 +122,7 @@ pub(crate) async fn anonymous_client(
 ) -> anyhow::Result<Client> {
     let mut config = config(kubeconfig, server).await?;
     config.auth_info = kube::config::AuthInfo::default();
-    Client::try_from(config).context("the kubeconfig cannot be used")
+    connect(config)
 }
 
 /// A client of the API server from a kubeconfig file.
