@@ -4,18 +4,16 @@ Clients run on one machine of the lab and servers in a pod of another. kube-prox
 """
 
 import contextlib
-import http.client
 import json
 import os
 import re
-import ssl
 import statistics
 import subprocess
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import Api, Kubectl, container, eventually, lab, pod
+from harness.bulk import Connections
 from harness.network import accepts, endpoint_slice, expose, image, namespace_thread, start
 
 SERVICES = int(os.environ.get("SERVICES", 10_000))
@@ -64,32 +62,23 @@ def kube_proxy(api):
 
 
 def add_services(api, numbers):
-    """Creates Services with two endpoints each, on plain connections: `requests` would be the bottleneck."""
-    context = ssl.create_default_context(cafile=api.ca)
-    context.load_cert_chain(*api.session.cert)
+    """Creates Services with two endpoints each."""
 
-    def create(part):
-        with contextlib.closing(
-            http.client.HTTPSConnection(api.server.removeprefix("https://"), context=context)
-        ) as connection:
-            for number in part:
-                name = f"s{number}"
-                service = {"metadata": {"name": name}, "spec": {"ports": [{"name": "http", "port": 80}]}}
-                if number >= SERVICES - STICKY:
-                    service["spec"]["sessionAffinity"] = "ClientIP"
-                for resource, body in [
-                    (api.services, service),
-                    (api.endpointslices, endpoint_slice(name, name, ["172.16.250.1", "172.16.250.2"])),
-                ]:
-                    connection.request(
-                        "POST", resource.path(), json.dumps(body), {"Content-Type": "application/json"}
-                    )
-                    response = connection.getresponse()
-                    text = response.read()
-                    assert response.status == 201, text
+    def requests():
+        for number in numbers:
+            name = f"s{number}"
+            service = {"metadata": {"name": name}, "spec": {"ports": [{"name": "http", "port": 80}]}}
+            if number >= SERVICES - STICKY:
+                service["spec"]["sessionAffinity"] = "ClientIP"
+            yield "POST", api.services.path(), service
+            yield (
+                "POST",
+                api.endpointslices.path(),
+                endpoint_slice(name, name, ["172.16.250.1", "172.16.250.2"]),
+            )
 
-    with ThreadPoolExecutor(8) as threads:
-        list(threads.map(create, (numbers[first::8] for first in range(8))))
+    with Connections(api) as connections:
+        connections.send(requests())
 
 
 def throughput(machine, address):

@@ -6,10 +6,12 @@ starts `kijabi apiserver` and, with --beside, a kube-apiserver, one after the ot
 
 import argparse
 import http.client
+import multiprocessing
 import os
 import ssl
-from concurrent.futures import ThreadPoolExecutor
+import time
 from pathlib import Path
+from statistics import median
 
 from harness import Api, container, pod
 from harness.api import PATCH_TYPES
@@ -35,39 +37,53 @@ class Target:
         return connection
 
     def cpu_us(self):
-        user, system = (self.proc / "stat").read_text().rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) * 1e6 / os.sysconf("SC_CLK_TCK")
+        # The clock that clock_getcpuclockid(3) returns; /proc counts in steps of 10 ms.
+        return time.clock_gettime(~int(self.proc.name) << 3 | 2) * 1e6
 
     def rss_mb(self):
         return int((self.proc / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
-    def cost(self, count, request, content_type="application/json", lanes=CONNECTIONS, then=list):
+    def cost(self, count, request, content_type="application/json"):
         """The CPU of each of `count` requests; `request(n)` returns method, path and body."""
         requests = [request(n) for n in range(count)]
-        with Connections(self.api, lanes) as connections:
+        with Connections(self.api, CONNECTIONS) as connections:
+            # The server verifies a client's certificate after the client's handshake has ended.
+            connections.send([("GET", "/version", None)] * CONNECTIONS)
             before = self.cpu_us()
             connections.send(requests, content_type)
-            then()
             return (self.cpu_us() - before) / count
 
-    def event_cost(self, maps, count):
-        """What a write costs more with watchers, for each of them."""
+    def event_cost(self, maps, count, pause=0):
+        """What a write of one client costs more with watchers, for each of them."""
 
-        def write(prefix):
-            return lambda n: ("PATCH", maps.path("m0"), {"data": {"n": f"{prefix}{n}"}})
+        def write(prefix, then=list):
+            with Connections(self.api, 1) as connection:
+                before = self.cpu_us()
+                for n in range(count):
+                    patch = {"data": {"n": f"{prefix}{n}"}}
+                    connection.send([("PATCH", maps.path("m0"), patch)], PATCH_TYPES["merge"])
+                    time.sleep(pause)
+                then()
+                return (self.cpu_us() - before) / count
 
-        def read(response):
+        def read():
             for _ in range(count):
-                assert b"MODIFIED" in response.readline()
+                for response in responses:
+                    assert b"MODIFIED" in response.readline()
 
-        alone = self.cost(count, write("a"), PATCH_TYPES["merge"], lanes=1)
+        alone = write("a")
         path = f"{maps.path()}?watch=1&resourceVersion={maps.get('m0')['metadata']['resourceVersion']}"
         watches = [self.connect() for _ in range(WATCHERS)]
         for watch in watches:
             watch.request("GET", path, headers=self.headers)
-        with ThreadPoolExecutor(WATCHERS) as pool:
-            readers = pool.map(read, [watch.getresponse() for watch in watches])
-            watched = self.cost(count, write("b"), PATCH_TYPES["merge"], lanes=1, then=lambda: list(readers))
+        responses = [watch.getresponse() for watch in watches]
+        # As threads, the readers would hold the interpreter's lock and set the writer's pace.
+        reader = multiprocessing.get_context("fork").Process(target=read)
+        reader.start()
+        watched = write("b", then=reader.join)
+        assert reader.exitcode == 0
+        for watch in watches:
+            watch.close()
         return (watched - alone) / WATCHERS
 
 
@@ -101,6 +117,7 @@ def measure(api, pid, count):
     rows["patch Pod status, µs"] = target.cost(count, ready, PATCH_TYPES["strategic"])
     rows["apply ConfigMap, µs"] = target.cost(count, apply, PATCH_TYPES["apply"])
     rows[f"event to one of {WATCHERS} watchers, µs"] = target.event_cost(maps, count // 4)
+    rows["the same at 25 events/s, µs"] = target.event_cost(maps, count // 20, pause=0.04)
     rows[f"list {count} Pods, µs"] = target.cost(40, lambda _: ("GET", pods.path(), None))
     rows["memory after, MB"] = target.rss_mb()
     api.clean_up()
@@ -113,20 +130,28 @@ def main():
     parser.add_argument("--pid", type=int)
     parser.add_argument("--beside", metavar="KUBE_APISERVER")
     parser.add_argument("--count", type=int, default=2000, help="objects of each kind")
+    parser.add_argument("--rounds", type=int, default=3, help="the servers take turns; medians are printed")
     args = parser.parse_args()
     if bool(args.kubeconfig) != bool(args.pid):
         parser.error("--kubeconfig and --pid go together")
-    with Servers() as servers:
-        api = Api(args.kubeconfig) if args.pid else servers.apiserver()
-        ours = measure(api, args.pid or api.process.pid, args.count)
-    theirs = {}
-    if args.beside:
+    ours, theirs = [], []
+    for _ in range(args.rounds):
         with Servers() as servers:
-            api = servers.kube_apiserver(args.beside)
-            theirs = measure(api, api.process.pid, args.count)
-            print(f"{'':36}{'measured':>10}{api.get('/version')['gitVersion']:>10}{'ratio':>8}")
-    for row, value in ours.items():
-        print(f"{row:36}{value:10.1f}" + (f"{theirs[row]:10.1f}{value / theirs[row]:8.2f}" if theirs else ""))
+            api = Api(args.kubeconfig) if args.pid else servers.apiserver()
+            ours.append(measure(api, args.pid or api.process.pid, args.count))
+        if args.beside:
+            with Servers() as servers:
+                api = servers.kube_apiserver(args.beside)
+                theirs.append(measure(api, api.process.pid, args.count))
+                version = api.get("/version")["gitVersion"]
+    if theirs:
+        print(f"{'':36}{'measured':>10}{version:>10}{'ratio':>8}")
+    for row in ours[0]:
+        line = f"{row:36}{median(one[row] for one in ours):10.1f}"
+        if ratios := [one[row] / other[row] for one, other in zip(ours, theirs)]:
+            line += f"{median(one[row] for one in theirs):10.1f}{median(ratios):8.3f}"
+            line += f" ({min(ratios):.3f} to {max(ratios):.3f})"
+        print(line)
 
 
 if __name__ == "__main__":
