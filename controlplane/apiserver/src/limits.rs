@@ -65,6 +65,8 @@ pub const LEASE_REUSE_SECONDS: i64 = 60;
 pub const LEASE_OBJECTS_MAX: usize = 1_000;
 /// How often the store's history is compacted; what is older than this is dropped.
 pub const COMPACTION_PERIOD: Duration = Duration::from_secs(300);
+/// How often the store's size is compared with its quota, and the least history that is kept.
+pub const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Longest pause before a broken watch on the store is opened again.
 pub const FEED_RETRY_MAX: Duration = Duration::from_secs(2);
 /// Deletions of one deletecollection that run at the same time.

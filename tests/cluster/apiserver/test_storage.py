@@ -93,3 +93,14 @@ def test_rotates_the_encryption_key(servers):
     start("new", "old").secrets.update("s", lambda unchanged: None)
     assert "k8s:enc:aesgcm:v1:new:" in stored()
     assert start("new").secrets.list()[0]["data"] == secret["data"]
+
+
+def test_a_store_that_history_has_filled_takes_writes_again(servers):
+    api = servers.apiserver(store=servers.store(program=("kijabi", "store", "--quota-backend-bytes=4000000")))
+    api.configmaps.create(named("churn"))
+    watch = api.secrets.watch()
+    with refused(500, "database space exceeded"):
+        for number in range(100):
+            api.configmaps.patch("churn", {"data": {"a": f"{number:500000}"}})
+    eventually(lambda: api.secrets.create(named("afterwards")))
+    assert next(watch)[0] == "ADDED"

@@ -11,8 +11,9 @@ use bytes::Bytes;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, StatusRequest, TxnRequest, TxnResponse, compare, kv_client::KvClient,
-    lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op, response_op,
+    RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse, compare,
+    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+    request_op, response_op,
 };
 use kijabi_proto::mvccpb::KeyValue;
 use tonic::transport::Channel;
@@ -312,10 +313,14 @@ impl Client {
 
     /// The store's version, such as `3.6.8`.
     pub async fn version(&self) -> Result<String, StoreError> {
+        Ok(self.status().await?.version)
+    }
+
+    pub(super) async fn status(&self) -> Result<StatusResponse, StoreError> {
         let send = |channel: Channel| async move {
             MaintenanceClient::new(channel).status(timed(StatusRequest {})).await
         };
-        Ok(self.members.call(send).await?.version)
+        Ok(self.members.call(send).await?)
     }
 
     /// Whether every store answers a linearizable read.

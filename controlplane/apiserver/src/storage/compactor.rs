@@ -2,12 +2,12 @@
 //!
 //! Owns: the protocol on the key `compact_rev_key`, shared with kube-apiserver. Must not know:
 //! what the history holds. A newcomer's trap: the revision that is compacted is the one noted a
-//! period ago, so a client always has at least one period to catch up.
+//! period ago, so a client has at least one period to catch up, unless the store is nearly full.
 
 use kijabi_base::tasks::Shutdown;
 
 use super::{Client, Key, Revision, StoreError};
-use crate::limits::COMPACTION_PERIOD;
+use crate::limits::{COMPACTION_PERIOD, SPACE_CHECK_PERIOD};
 
 const KEY: &str = "compact_rev_key";
 
@@ -18,18 +18,48 @@ struct Round {
     revision: Revision,
 }
 
-/// Compacts every period until `shutdown`.
+/// Compacts every period, and when space runs out, until `shutdown`.
 pub async fn run_compactor(client: Client, shutdown: Shutdown) {
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = compact_periodically(&client) => {}
+        () = compact_when_full(&client) => {}
+    }
+}
+
+async fn compact_periodically(client: &Client) {
     let mut round = Round::default();
     loop {
-        tokio::select! {
-            () = shutdown.wait() => return,
-            () = tokio::time::sleep(COMPACTION_PERIOD) => {}
-        }
-        match run_round(&client, round).await {
+        tokio::time::sleep(COMPACTION_PERIOD).await;
+        match run_round(client, round).await {
             Ok(next) => round = next,
             Err(error) => tracing::warn!(%error, "the store was not compacted"),
         }
+    }
+}
+
+/// Drops the history before the previous check if the store is three quarters full. It claims no
+/// round, because a full store refuses that write. etcd reports its quota from 3.6 on.
+// Differs from Kubernetes: a burst of writes can fill etcd, which then needs an operator.
+async fn compact_when_full(client: &Client) {
+    let mut previous = None;
+    loop {
+        tokio::time::sleep(SPACE_CHECK_PERIOD).await;
+        let Ok(status) = client.status().await else { continue };
+        let (used, quota) = (status.db_size_in_use, status.db_size_quota);
+        if let Some(revision) = previous
+            && quota > 0
+            && used > quota / 4 * 3
+        {
+            match client.compact(revision).await {
+                Ok(()) => {
+                    tracing::warn!(used, quota, %revision, "the store is nearly full; compacted early");
+                }
+                Err(StoreError::Compacted) => {}
+                Err(error) => tracing::warn!(%error, "the store was not compacted"),
+            }
+        }
+        previous = status.header.map(|header| Revision(header.revision));
     }
 }
 
