@@ -14,8 +14,9 @@ pub const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(5);
 ///
 /// Differs from Kubernetes: a minute, not a thousand seconds, and no key is ever given up.
 pub const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// Events waiting to be sent; beyond that they are dropped and counted, never waited for.
-pub const EVENT_QUEUE_MAX: usize = 1_000;
+/// Events waiting to be sent; beyond that they are dropped and counted, never waited for. The
+/// scheduler binds faster than it sends events, so a large rollout queues many.
+pub const EVENT_QUEUE_MAX: usize = 16_384;
 /// Event requests in flight at a time.
 pub const EVENT_REQUESTS_MAX: usize = 4;
 /// Distinct events remembered for aggregation (client-go's LRU).

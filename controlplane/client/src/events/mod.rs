@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Event as CoreEvent, EventSource, ObjectReference};
 use k8s_openapi::api::events::v1::{Event as SeriesEvent, EventSeries};
+use k8s_openapi::jiff::Timestamp;
 use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
@@ -67,7 +68,7 @@ pub struct Note {
 /// Takes notes and sends them as Events in the background.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<(Note, Timestamp)>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -102,7 +103,7 @@ impl Recorder {
 
     /// Notes something; drops it if the queue is full.
     pub fn send(&self, note: Note) {
-        if self.notes.try_send(note).is_err() {
+        if self.notes.try_send((note, now())).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -134,15 +135,15 @@ struct Sender {
     api: EventApi,
 }
 
-async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Note>) {
+async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<(Note, Timestamp)>) {
     let mut correlator = Correlator::new(sender.api);
     let actions =
         stream::unfold(
             queue,
             |mut queue| async move { queue.recv().await.map(|note| (note, queue)) },
         )
-        .filter_map(|note| {
-            let action = correlator.correlate(note, clock::now(), now());
+        .filter_map(|(note, at)| {
+            let action = correlator.correlate(note, clock::now(), at);
             async move { action }
         });
     actions
