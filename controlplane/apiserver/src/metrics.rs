@@ -182,8 +182,7 @@ impl Drop for OpenStream {
 /// Labels of a request; what is not served is counted as one thing.
 fn labels(info: &RequestInfo, served: bool) -> [&str; 6] {
     if !info.is_resource || !served {
-        let verb = if info.verb.is_empty() { "other" } else { info.verb };
-        return [verb, "", "", "", "", ""];
+        return [verb(info), "", "", "", "", ""];
     }
     let scope = if !info.name.is_empty() {
         "resource"
@@ -192,7 +191,23 @@ fn labels(info: &RequestInfo, served: bool) -> [&str; 6] {
     } else {
         "namespace"
     };
-    [info.verb, &info.api_group, &info.api_version, &info.resource, &info.subresource, scope]
+    [verb(info), &info.api_group, &info.api_version, &info.resource, &info.subresource, scope]
+}
+
+/// The `verb` label that dashboards select by, which is not the verb of authorization.
+// Differs from Kubernetes: server-side apply counts as PATCH, not APPLY.
+fn verb(info: &RequestInfo) -> &'static str {
+    match info.verb {
+        "watch" => "WATCH",
+        _ if info.is_long_running() => "CONNECT",
+        "list" => "LIST",
+        "get" => "GET",
+        "create" | "post" => "POST",
+        "update" | "put" => "PUT",
+        "patch" => "PATCH",
+        "delete" | "deletecollection" => "DELETE",
+        _ => "other",
+    }
 }
 
 #[cfg(test)]
@@ -210,7 +225,7 @@ mod tests {
         }
         let text = String::from_utf8(metrics.render()).unwrap();
         assert!(text.contains(
-            r#"apiserver_request_total{code="200",group="",resource="pods",scope="namespace",subresource="",verb="list",version="v1"} 1"#
+            r#"apiserver_request_total{code="200",group="",resource="pods",scope="namespace",subresource="",verb="LIST",version="v1"} 1"#
         ), "{text}");
         assert!(!text.contains("evil"), "{text}");
     }

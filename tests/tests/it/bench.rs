@@ -49,7 +49,7 @@ fn a_cluster_benchmark_binds_each_pod_once_and_accounts_for_every_role() {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(report["requests"]["create pods/binding 201"], 40, "{report}");
+    assert_eq!(report["requests"]["post pods/binding 201"], 40, "{report}");
     assert_eq!(report["extra_pods"], 0);
     assert!(report["bound_per_s"].as_f64() >= report["ready_per_s"].as_f64());
     let roles = report["roles"].as_array().unwrap();
