@@ -42,6 +42,9 @@ fn workloads_run_roll_out_and_end() {
 
 fn daemon_sets(cluster: &Cluster, kubectl: &Kubectl) {
     create(cluster, kubectl, &workload("DaemonSet", "agent", "minReadySeconds: 0"));
+    // A Ready node may still have its startup taint, and a rollout to no nodes is complete.
+    let desired = "get daemonset agent -o jsonpath={.status.desiredNumberScheduled}";
+    kubectl.until(60, desired, |out| out == "3");
     kubectl.ok("rollout status daemonset agent --timeout=60s");
     let nodes = kubectl.ok("get pods -l app=agent -o jsonpath={.items[*].spec.nodeName}");
     let mut nodes: Vec<_> = nodes.split(' ').collect();
