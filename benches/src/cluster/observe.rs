@@ -64,7 +64,8 @@ async fn watch(
     mut is_done: impl FnMut(Object) -> bool,
 ) -> anyhow::Result<()> {
     loop {
-        let request = http::Request::get(path).body(Vec::new())?;
+        // Any state will do. The most recent one needs progress reports that an old etcd lacks.
+        let request = http::Request::get(format!("{path}&resourceVersion=0")).body(Vec::new())?;
         let events = client.request_events::<Object>(request).await?;
         let mut events = std::pin::pin!(events);
         while let Some(Ok(event)) = events.next().await {
