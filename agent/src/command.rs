@@ -28,8 +28,8 @@ fn find(program: &str) -> Option<PathBuf> {
 
 /// A command that is looked for in the system folders, too, as are the programs it calls.
 pub(crate) fn command(program: &str) -> Command {
-    // Given a bare name and another PATH, the standard library forks instead of using `posix_spawn`,
-    // which takes time in proportion to this process's memory.
+    // Given a bare name and another PATH, the standard library forks instead of using `posix_spawn`.
+    // A fork takes time in proportion to this process's memory.
     let mut command = Command::new(find(program).unwrap_or_else(|| program.into()));
     command.arg0(program);
     command.env("PATH", path());

@@ -112,5 +112,5 @@ pub const TYPICAL_OBJECT_BYTES: usize = 8 * 1024;
 pub const PENDING_WRITES_MAX: usize = 256;
 /// The largest object among them.
 pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
-/// A JSON list is sent in pieces of about this size, and is never whole in memory.
+/// A JSON list is sent in pieces of about this size. Only a filter such as gzip collects it whole.
 pub const LIST_PIECE_BYTES: usize = 56 * 1024;

@@ -4,10 +4,9 @@
 //! were in one Raft entry. Without this, each of them would be a write of its own, and a packet. The
 //! HTTP/2 library gathers nothing but very short frames by itself: it writes after each of the others.
 //!
-//! Owns: putting a write off for one turn of the scheduler, and what waits for it. Must not know: what
-//! is written. A newcomer's trap: a connection with a single open stream never waits, so that a client
-//! that asks one thing at a time is not slower; and no timer is involved, so nobody waits while the
-//! thread has nothing else to do.
+//! A write is put off for one turn of the scheduler. No timer is involved, so nothing waits while the
+//! thread is idle. A server's connection with a single open stream does not wait at all; a client's
+//! connection always does.
 
 use std::future::Future as _;
 use std::io;
