@@ -82,7 +82,7 @@ def test_pod_does_not_run_without_its_apparmor_profile(solo):
 
 
 def has_modern_runtime():
-    """Whether PATH leads to containerd 2 and runc 1.2. Debian 12 has neither."""
+    """Whether PATH leads to containerd 2 and runc 1.2. Debian 12 and 13 have neither."""
 
     def version(program):
         found = re.search(r" v?(\d+)\.(\d+)", subprocess.check_output([program, "--version"], text=True))
@@ -91,32 +91,22 @@ def has_modern_runtime():
     return version("containerd") >= (2, 0) and version("runc") >= (1, 2)
 
 
-def test_user_namespace_is_never_silently_dropped(solo):
-    def isolated(name):
-        main = container(volumeMounts=[{"name": "v", "mountPath": "/v"}])
-        return pod(name, main, hostUsers=False, volumes=[{"name": "v", "emptyDir": {}}])
-
-    if not has_modern_runtime():
-        solo.pods.create(isolated("a"))
-        eventually(lambda: any("not support user namespaces" in e["message"] for e in solo.events.list()))
-        return
-    script = (
-        "touch /v/file && cat /proc/self/uid_map && stat -Lc %u /v/file /var/run/secrets/*/*/token /etc/hosts"
-    )
-    for name, first in [("a", "65536"), ("b", "131072")]:
-        solo.start(isolated(name))
-        assert solo.exec(name, script).split() == ["0", first, "65536", "0", "0", "0"]
+old_runtime = pytest.mark.skipif(has_modern_runtime(), reason="the runtime supports it: see test_runtime.py")
 
 
-def test_recursive_read_only_is_never_silently_dropped(solo):
+@old_runtime
+def test_old_runtime_refuses_a_user_namespace(solo):
+    solo.pods.create(pod("p", hostUsers=False))
+    eventually(lambda: any("not support user namespaces" in e["message"] for e in solo.events.list()))
+    assert solo.pods.get("p")["status"]["phase"] == "Pending"
+
+
+@old_runtime
+def test_old_runtime_refuses_a_recursive_read_only_mount(solo):
     mount = {"name": "v", "mountPath": "/v", "readOnly": True, "recursiveReadOnly": "Enabled"}
-    main = container("grep ' /v/pts ' /proc/mounts", volumeMounts=[mount])
-    manifest = pod("p", main, volumes=[{"name": "v", "hostPath": {"path": "/dev"}}])
-    if has_modern_runtime():
-        assert " ro," in solo.run(manifest)
-    else:
-        solo.pods.create(manifest)
-        eventually(lambda: any("recursive read-only" in e["message"] for e in solo.events.list()))
+    solo.pods.create(pod("p", container(volumeMounts=[mount]), volumes=[{"name": "v", "emptyDir": {}}]))
+    eventually(lambda: any("recursive read-only" in e["message"] for e in solo.events.list()))
+    assert solo.pods.get("p")["status"]["phase"] == "Pending"
 
 
 def test_containers_may_use_transparent_huge_pages(solo):
