@@ -3,7 +3,8 @@
 #
 #   KIJABI_BINARY=path/to/release/kijabi [SERVICES=10000] [KUBE_PROXY=/path/to/kube-proxy] scripts/network-figures.sh
 #
-# STICKY=N gives N of the Services session affinity.
+# With MIXED=1, an eighth of the Services each have session affinity (as do the measured ones), a Local
+# traffic policy, source ranges or 40 endpoints.
 set -euo pipefail
 KIJABI_BINARY=$(realpath "${KIJABI_BINARY:?name a release build}")
 export KIJABI_BINARY KIJABI_LAB="f$$"

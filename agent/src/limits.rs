@@ -70,6 +70,10 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 pub const HEADER_MAX: Duration = Duration::from_secs(30);
 /// Connections that all health check ports of services hold at one time.
 pub const HEALTH_CONNECTIONS_MAX: usize = 64;
+/// Pairs of a client and a service port whose endpoint the kernel remembers for session affinity.
+pub const AFFINITY_CLIENTS_MAX: usize = 1 << 20;
+/// Distinct session affinity timeouts; each is a rule that connections with affinity may pass.
+pub const AFFINITY_TIMEOUTS_MAX: usize = 64;
 /// Questions about names that wait for other servers at one time.
 pub const DNS_WAITING_MAX: usize = 1_000;
 /// TCP connections of clients that ask for names.

@@ -14,7 +14,7 @@ use crate::Error;
 use crate::nft::nft;
 
 /// An IPv4 range in CIDR notation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cidr {
     /// Its first address.
     pub network: Ipv4Addr,
@@ -36,10 +36,14 @@ impl std::str::FromStr for Cidr {
 }
 
 impl Cidr {
+    /// Its last address.
+    pub fn last(self) -> Ipv4Addr {
+        self.network | Ipv4Addr::from(u32::MAX.checked_shr(self.prefix.into()).unwrap_or(0))
+    }
+
     /// Whether the address is in the range.
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0);
-        u32::from(address) & mask == u32::from(self.network)
+        (self.network..=self.last()).contains(&address)
     }
 }
 

@@ -77,16 +77,18 @@ impl Frame {
                 self.guard_of_names(hook)
             );
         }
-        // Loopback addresses may be routed here (see `kernel.rs`), but not from elsewhere.
+        // Loopback addresses may be routed here (see `kernel.rs`), but not from elsewhere. The number
+        // that `pools.rs` has left in a packet's priority must not reach a queueing discipline.
         let _ = write!(
             text,
             "chain guard {{\n\
                type filter hook prerouting priority -110; policy accept;\n\
                ip daddr 127.0.0.0/8 iifname != \"lo\" drop\n\
-               ct state new ip daddr != @cluster-ips ip daddr . {port} vmap @guarded\n\
+               ct state new ip daddr != @cluster-ips ip daddr . {port} @guarded goto check-source\n\
              }}\n\
              chain nat-postrouting {{\n\
-               type nat hook postrouting priority 100; policy accept;\n{}\
+               type nat hook postrouting priority 100; policy accept;\n\
+               ct status dnat meta priority set none\n{}\
              }}\n",
             self.masquerade()
         );

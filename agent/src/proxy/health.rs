@@ -77,6 +77,8 @@ impl Health {
 pub(super) struct Servers {
     pub(super) health: Arc<Mutex<Health>>,
     running: BTreeMap<u16, (watch::Sender<Asked>, Shutdown)>,
+    /// Ports that could not be opened yet.
+    pending: BTreeMap<u16, Asked>,
     connections: Arc<Semaphore>,
     shutdown: Shutdown,
 }
@@ -86,7 +88,8 @@ pub(super) struct Servers {
 impl Servers {
     pub(super) fn new(shutdown: Shutdown) -> Self {
         let connections = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
-        Self { health: Arc::default(), running: BTreeMap::new(), connections, shutdown }
+        let (running, pending) = Default::default();
+        Self { health: Arc::default(), running, pending, connections, shutdown }
     }
 
     /// Serves the proxy's own health. If the port is taken, Services work all the same.
@@ -103,24 +106,25 @@ impl Servers {
         }
     }
 
-    /// Makes exactly these ports answer.
-    pub(super) async fn set(&mut self, wanted: BTreeMap<u16, Asked>) {
-        self.running.retain(|port, (_, stop)| {
-            let stays = wanted.contains_key(port);
-            if !stays {
-                stop.trigger();
+    /// Changes what these ports answer, and closes those without a service.
+    pub(super) async fn update(&mut self, changes: Vec<(u16, Option<Asked>)>) {
+        for (port, asked) in changes {
+            match (asked, self.running.get(&port)) {
+                (Some(asked), Some((told, _))) => drop(told.send_replace(asked)),
+                (Some(asked), None) => drop(self.pending.insert(port, asked)),
+                (None, Some((_, stop))) => {
+                    stop.trigger();
+                    self.running.remove(&port);
+                }
+                (None, None) => drop(self.pending.remove(&port)),
             }
-            stays
-        });
-        for (port, asked) in wanted {
-            if let Some((told, _)) = self.running.get(&port) {
-                told.send_replace(asked);
-                continue;
-            }
+        }
+        for (port, asked) in std::mem::take(&mut self.pending) {
             let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
                 Ok(listener) => listener,
                 Err(error) => {
                     tracing::warn!(%error, port, service = %asked.0, "a health check port is not open");
+                    self.pending.insert(port, asked);
                     continue;
                 }
             };

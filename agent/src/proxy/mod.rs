@@ -8,8 +8,9 @@
 //! ```text
 //! services.rs    which services changed
 //! endpoints.rs   PURE: which endpoints take part
-//! plan.rs        PURE: a service → its entries in the shared maps, and chains if it needs any
-//! shared.rs      PURE: those maps
+//! plan.rs        PURE: a service → its pools of endpoints, and the addresses that lead to them
+//! sets.rs        PURE: the maps from an address to a pool
+//! pools.rs       PURE: the maps from a pool to an endpoint; session affinity
 //! frame.rs       PURE: the chains that the kernel calls
 //! table.rs       PURE: all services → one transaction for `nft`
 //! conntrack.rs   flows of UDP that lead to endpoints which are gone
@@ -25,7 +26,8 @@ mod frame;
 mod health;
 mod kernel;
 mod plan;
-mod shared;
+mod pools;
+mod sets;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ use self::endpoints::Place;
 use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
-use self::table::{Leftovers, Table, TableDiff};
+use self::table::{Table, TableDiff};
 use crate::Error;
 use crate::command::command;
 use crate::containerd::Paths;
@@ -83,7 +85,6 @@ struct State {
     table: Table,
     around: Around,
     frame: Frame,
-    leftovers: Leftovers,
     /// The next transaction makes the whole table anew.
     is_unknown: bool,
 }
@@ -127,8 +128,10 @@ impl Proxy {
                 let slices = self.directory.slices_of(&key);
                 let slices = slices.iter().map(AsRef::as_ref);
                 let rules = service.map(|it| plan::rules(&it, slices, &state.around));
-                state.table.set(&key, rules, &mut change);
+                state.table.set(&key, rules.unwrap_or_default(), &mut change);
             }
+            let health =
+                change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
             let due = match state.write(change).await {
                 Ok(()) => {
                     servers.health.lock().sync_succeeded();
@@ -148,7 +151,7 @@ impl Proxy {
                     next_look.min(clock::now() + retry / 2)
                 }
             };
-            servers.set(state.table.health()).await;
+            servers.update(health).await;
             tokio::select! {
                 () = shutdown.wait() => return,
                 () = tokio::time::sleep_until(due) => {
@@ -168,7 +171,6 @@ impl Proxy {
             table: Table::default(),
             around: Around { place, cluster: self.cluster },
             frame: self.frame().await,
-            leftovers: Leftovers::default(),
             is_unknown: true,
         }
     }
@@ -223,21 +225,15 @@ impl State {
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
         let mut flows = if self.is_unknown {
             nft(&self.table.whole(&self.frame)).await?;
-            self.leftovers = Leftovers::default();
             self.table.flows()
         } else {
-            let commands = self.table.commands(&self.frame, &change);
+            let commands = self.table.commands(&self.frame.table, &change);
             // Until it is through, nobody knows what the kernel has.
             self.is_unknown = true;
             nft(&commands).await?;
-            self.leftovers.follow(&change);
             change.flows
         };
         self.is_unknown = false;
-        match nft(&self.leftovers.commands(&self.frame.table)).await {
-            Ok(()) => self.leftovers = Leftovers::default(),
-            Err(error) => tracing::debug!(%error, "chains that nothing uses stay for now"),
-        }
         if let Some((address, port)) = self.frame.names
             && let Some(endpoints) = flows.get_mut(&(Some(address), 53))
             && endpoints.is_empty()

@@ -1,114 +1,68 @@
 //! The table of all services, and what has to be told to `nft` when some of them change.
 //!
-//! Owns: who of several services has an address that they all claim, and the order of commands in a
-//! transaction. Pure. Must not know: what the rules of a service say. A newcomer's trap: one command
-//! that the kernel refuses undoes the whole transaction, so nothing is added that is there and
-//! nothing removed that is not.
+//! Owns: who of several services has an address that they all claim. Pure. Must not know: what the
+//! rules of a service say. One command that the kernel refuses undoes the whole transaction, so nothing
+//! is added that is there and nothing removed that is not.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::net::SocketAddrV4;
 
 use kijabi_client::Key;
 
 use super::frame::Frame;
-use super::plan::{Front, Rules};
-use super::shared::{self, Entry, Shared};
+use super::plan::{Front, PoolName, Rules};
+use super::pools::{self, Allocator, Pool, PoolId, PoolSpec};
+use super::sets::{self, ElementDiff, Elements, Entry, Group};
 
-type Element = (Shared, String);
+type Element = (Group, String);
 
 /// The rules of all services as the kernel should have them.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    services: BTreeMap<Key, Rules>,
+    services: BTreeMap<Key, Installed>,
     /// Who claims an element, and with which entry: the first one has it.
-    claims: BTreeMap<Element, BTreeMap<Key, Entry>>,
-    /// The health check port and the number of local endpoints, of services that have one.
-    health: BTreeMap<Key, (u16, usize)>,
+    claims: BTreeMap<Element, BTreeMap<Key, Entry<PoolId>>>,
+    allocator: Allocator,
+    /// Who claims a health check port, with the number of its local endpoints.
+    health: BTreeMap<u16, BTreeMap<Key, usize>>,
+}
+
+/// What one service has in the table.
+#[derive(Debug, Default)]
+struct Installed {
+    elements: Vec<Element>,
+    pools: Vec<(PoolName, Pool)>,
+    flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
+    health_port: Option<u16>,
 }
 
 /// What is different now.
 #[derive(Debug, Default)]
 pub(super) struct TableDiff {
-    chains: BTreeMap<String, Option<Vec<String>>>,
-    new_chains: BTreeSet<String>,
-    new_clients: BTreeMap<String, u32>,
-    old_clients: BTreeSet<String>,
-    /// The elements that were touched, and their entries before.
-    elements: BTreeMap<Element, Option<Entry>>,
+    elements: ElementDiff,
+    /// The affinity timeouts before the first change.
+    timeouts: Option<BTreeSet<u32>>,
     /// Where UDP goes now, from fronts that changed.
     pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
-}
-
-/// Chains and sets that nothing leads to any more. The kernel may take a moment to see that.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Leftovers {
-    chains: BTreeSet<String>,
-    clients: BTreeSet<String>,
-}
-
-// === impl Leftovers ===
-
-impl Leftovers {
-    /// Adds what a change has emptied, without what it uses again.
-    pub(super) fn follow(&mut self, change: &TableDiff) {
-        self.chains.retain(|name| !change.new_chains.contains(name));
-        self.clients.retain(|name| !change.new_clients.contains_key(name));
-        let gone = change.chains.iter().filter(|(_, chain)| chain.is_none());
-        self.chains.extend(gone.map(|(name, _)| name.clone()));
-        self.clients.extend(change.old_clients.iter().cloned());
-    }
-
-    /// The transaction that removes them.
-    pub(super) fn commands(&self, table: &str) -> String {
-        let chains = self.chains.iter().map(|name| format!("delete chain ip {table} {name}\n"));
-        let clients = self.clients.iter().map(|name| format!("delete set ip {table} {name}\n"));
-        chains.chain(clients).collect()
-    }
+    /// Health check ports that may have to answer differently.
+    pub(super) health_ports: BTreeSet<u16>,
 }
 
 // === impl Table ===
 
 impl Table {
-    /// Takes the rules of a service; none: it is gone.
-    pub(super) fn set(&mut self, key: &Key, rules: Option<Rules>, change: &mut TableDiff) {
+    /// Takes the rules of a service; empty ones if it is gone.
+    pub(super) fn set(&mut self, key: &Key, new: Rules, change: &mut TableDiff) {
         let old = self.services.remove(key).unwrap_or_default();
-        let new = rules.unwrap_or_default();
-        if old == new {
-            if new != Rules::default() {
-                self.services.insert(key.clone(), new);
-            }
-            return;
-        }
-        match new.health {
-            Some(health) => self.health.insert(key.clone(), health),
-            None => self.health.remove(key),
-        };
-        for name in old.chains.keys().filter(|name| !new.chains.contains_key(*name)) {
-            change.chains.insert(name.clone(), None);
-        }
-        for (name, chain) in &new.chains {
-            let before = old.chains.get(name);
-            if before.is_none() {
-                change.new_chains.insert(name.clone());
-            }
-            if before != Some(chain) {
-                change.chains.insert(name.clone(), Some(chain.clone()));
-            }
-        }
-        let is_new = |(name, _): &(&String, &u32)| !old.clients.contains_key(*name);
-        change
-            .new_clients
-            .extend(new.clients.iter().filter(is_new).map(|(name, it)| (name.clone(), *it)));
-        let is_gone = |name: &&String| !new.clients.contains_key(*name);
-        change.old_clients.extend(old.clients.keys().filter(is_gone).cloned());
-        for element in old.elements.keys().filter(|it| !new.elements.contains_key(*it)) {
+        let pools = self.set_pools(key, old.pools, &new.pools, change);
+        for element in old.elements.iter().filter(|it| !new.elements.contains_key(*it)) {
             self.claim(element, key, None, change);
         }
-        for (element, entry) in &new.elements {
-            if old.elements.get(element) != Some(entry) {
-                self.claim(element, key, Some(entry.clone()), change);
-            }
+        let mut elements = Vec::with_capacity(new.elements.len());
+        for (element, entry) in new.elements {
+            let entry = entry.resolve(|name| Some(pools.get(&name)?.id));
+            self.claim(&element, key, Some(entry), change);
+            elements.push(element);
         }
         for front in old.flows.keys().filter(|front| !new.flows.contains_key(*front)) {
             if !self.is_of_another(key, *front) {
@@ -120,15 +74,48 @@ impl Table {
                 change.flows.insert(*front, endpoints.clone());
             }
         }
-        if new != Rules::default() {
-            self.services.insert(key.clone(), new);
+        let health = old.health_port.map(|port| (port, None)).into_iter();
+        for (port, local) in health.chain(new.health.map(|(port, local)| (port, Some(local)))) {
+            set_claim(&mut self.health, &port, key, local);
+            change.health_ports.insert(port);
         }
+        if !elements.is_empty() {
+            let (pools, health_port) = (pools.into_iter().collect(), new.health.map(|it| it.0));
+            let installed = Installed { elements, pools, flows: new.flows, health_port };
+            self.services.insert(key.clone(), installed);
+        }
+    }
+
+    fn set_pools(
+        &mut self,
+        key: &Key,
+        old: Vec<(PoolName, Pool)>,
+        wanted: &BTreeMap<PoolName, PoolSpec>,
+        change: &mut TableDiff,
+    ) -> BTreeMap<PoolName, Pool> {
+        change.timeouts.get_or_insert_with(|| self.allocator.timeouts());
+        let (mut old, mut new) = (BTreeMap::from_iter(old), BTreeMap::new());
+        for (name, spec) in wanted {
+            let Some(mut pool) = old.remove(name).or_else(|| self.allocator.create()) else {
+                tracing::error!(service = %key, "too many service ports; connections to this one are refused");
+                continue;
+            };
+            let before = pool.elements(key);
+            self.allocator.update(&mut pool, spec);
+            change.elements.replace(before, pool.elements(key));
+            new.insert(*name, pool);
+        }
+        for pool in old.values() {
+            change.elements.replace(pool.elements(key), Elements::new());
+            self.allocator.remove(pool);
+        }
+        new
     }
 
     /// Whether the address is another service's own, which `key` can only claim in vain.
     fn is_of_another(&self, key: &Key, front: Front) -> bool {
         let Some(address) = front.0 else { return false };
-        let owners = self.claims.get(&(Shared::ClusterIps, address.to_string()));
+        let owners = self.claims.get(&(Group::ClusterIps, address.to_string()));
         owners.is_some_and(|owners| !owners.contains_key(key))
     }
 
@@ -136,81 +123,37 @@ impl Table {
         &mut self,
         element: &Element,
         key: &Key,
-        entry: Option<Entry>,
+        entry: Option<Entry<PoolId>>,
         change: &mut TableDiff,
     ) {
-        let claims = self.claims.entry(element.clone()).or_default();
-        let before = claims.values().next().cloned();
-        change.elements.entry(element.clone()).or_insert(before);
-        match entry {
-            Some(entry) => drop(claims.insert(key.clone(), entry)),
-            None => drop(claims.remove(key)),
-        }
-        if claims.is_empty() {
-            self.claims.remove(element);
-        }
+        let before = self.elements(element);
+        set_claim(&mut self.claims, element, key, entry);
+        change.elements.replace(before, self.elements(element));
     }
 
-    /// The ports where load balancers ask for a service's endpoints on this node.
-    pub(super) fn health(&self) -> BTreeMap<u16, (Key, usize)> {
-        self.health.iter().map(|(key, (port, local))| (*port, (key.clone(), *local))).collect()
+    fn elements(&self, element @ (group, key): &Element) -> Elements {
+        let entry = self.claims.get(element).and_then(|claims| claims.values().next());
+        entry.map(|entry| group.elements(key, entry)).unwrap_or_default()
+    }
+
+    /// The service that load balancers ask for at `port`, and how many endpoints of it this node has.
+    pub(super) fn health(&self, port: u16) -> Option<(Key, usize)> {
+        self.health.get(&port)?.iter().next().map(|(key, local)| (key.clone(), *local))
     }
 
     /// Where UDP goes from all fronts.
     pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddrV4>> {
-        let all = self.services.iter().flat_map(|(key, rules)| {
-            rules.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
+        let all = self.services.iter().flat_map(|(key, installed)| {
+            installed.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
         });
         all.map(|(front, endpoints)| (*front, endpoints.clone())).collect()
     }
 
-    /// The transaction that carries out a change, but for what it leaves over.
-    pub(super) fn commands(&self, frame: &Frame, change: &TableDiff) -> String {
-        let table = &frame.table;
-        let mut first = String::new();
-        for (name, seconds) in &change.new_clients {
-            let _ = writeln!(first, "add set ip {table} {name} {}", clients(*seconds));
-        }
-        // All chains come before the rules that lead to them.
-        for name in &change.new_chains {
-            let _ = writeln!(first, "add chain ip {table} {name}");
-        }
-        for (name, chain) in &change.chains {
-            if !change.new_chains.contains(name) {
-                let _ = writeln!(first, "flush chain ip {table} {name}");
-            }
-            for rule in chain.iter().flatten() {
-                let _ = writeln!(first, "add rule ip {table} {name} {rule}");
-            }
-        }
-        first + &self.element_commands(table, change.elements.iter())
-    }
-
-    /// The commands that take elements from what they were to what they are, one or two for each set.
-    fn element_commands<'a>(
-        &self,
-        table: &str,
-        touched: impl Iterator<Item = (&'a Element, &'a Option<Entry>)>,
-    ) -> String {
-        let mut deleted = BTreeMap::<String, Vec<String>>::new();
-        let mut added = deleted.clone();
-        for (element @ (shared, key), before) in touched {
-            let now = self.claims.get(element).and_then(|claims| claims.values().next());
-            let [old, new] = [before.as_ref(), now]
-                .map(|entry| entry.map(|it| shared.elements(it)).unwrap_or_default());
-            for (set, _) in old.iter().filter(|(set, value)| new.get(*set) != Some(value)) {
-                deleted.entry(set.clone()).or_default().push(key.clone());
-            }
-            for (set, value) in new.into_iter().filter(|(set, value)| old.get(set) != Some(value)) {
-                added.entry(set).or_default().push(format!("{key}{value}"));
-            }
-        }
-        let mut text = String::new();
-        for (verb, sets) in [("delete", deleted), ("add", added)] {
-            for (set, elements) in sets {
-                let _ =
-                    writeln!(text, "{verb} element ip {table} {set} {{ {} }}", elements.join(", "));
-            }
+    /// The transaction that carries out a change.
+    pub(super) fn commands(&self, table: &str, change: &TableDiff) -> String {
+        let (mut text, timeouts) = (change.elements.commands(table), self.allocator.timeouts());
+        if change.timeouts.as_ref().is_some_and(|before| *before != timeouts) {
+            text += &pools::remember_commands(table, &timeouts);
         }
         text
     }
@@ -220,20 +163,34 @@ impl Table {
         let table = &frame.table;
         let mut text =
             format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        shared::declare(&mut text);
-        let all = || self.services.values();
-        for (name, seconds) in all().flat_map(|rules| &rules.clients) {
-            let _ = writeln!(text, "set {name} {}", clients(*seconds));
-        }
-        for (name, rules) in all().flat_map(|rules| &rules.chains) {
-            let _ = writeln!(text, "chain {name} {{\n{}\n}}", rules.join("\n"));
-        }
+        sets::declare(frame.cluster, &mut text);
+        pools::declare(&mut text);
         frame.chains(&mut text);
         text.push_str("}\n");
-        text + &self.element_commands(table, self.claims.keys().map(|element| (element, &None)))
+        let of_pools = self.services.iter().flat_map(|(key, installed)| {
+            installed.pools.iter().map(move |(_, pool)| pool.elements(key))
+        });
+        let mut all = ElementDiff::default();
+        for elements in of_pools.chain(self.claims.keys().map(|element| self.elements(element))) {
+            all.replace(Elements::new(), elements);
+        }
+        text + &pools::remember_commands(table, &self.allocator.timeouts()) + &all.commands(table)
     }
 }
 
-fn clients(seconds: u32) -> String {
-    format!("{{ type ipv4_addr; flags dynamic, timeout; timeout {seconds}s; }}")
+/// Sets or withdraws the claim of the service `key` to `what`.
+fn set_claim<W: Clone + Ord, V>(
+    all: &mut BTreeMap<W, BTreeMap<Key, V>>,
+    what: &W,
+    key: &Key,
+    value: Option<V>,
+) {
+    let claims = all.entry(what.clone()).or_default();
+    match value {
+        Some(value) => claims.insert(key.clone(), value),
+        None => claims.remove(key),
+    };
+    if claims.is_empty() {
+        all.remove(what);
+    }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::endpoints::Place;
 use super::frame::Frame;
 use super::plan::{Around, Rules, rules};
-use super::table::{Leftovers, Table, TableDiff};
+use super::table::{Table, TableDiff};
 use crate::nft::ruleset_after;
 
 fn service(name: &str, address: &str, more: Value) -> Service {
@@ -58,28 +58,65 @@ fn frame() -> Frame {
     }
 }
 
-/// The elements and chains as short lines.
-fn shown(rules: &Rules) -> Vec<String> {
-    let elements = rules.elements.iter().flat_map(|((shared, key), entry)| {
-        shared.elements(entry).into_iter().map(move |(set, value)| format!("{set} {key}{value}"))
-    });
-    let chains = rules.chains.iter().map(|(name, chain)| format!("{name}: {}", chain.join("; ")));
-    elements.chain(chains).collect()
+/// The transaction that adds a service to an empty table, without what all its lines have in common.
+fn shown(rules: Rules) -> Vec<String> {
+    let mut table = Table::default();
+    let commands = apply(&mut table, vec![(Key::new("a", "web"), rules)]);
+    commands.lines().map(|line| line.replace("add element ip t ", "")).collect()
+}
+
+/// Changes these services, and returns the transaction.
+fn apply(table: &mut Table, services: Vec<(Key, Rules)>) -> String {
+    let change = change(table, services);
+    table.commands("t", &change)
+}
+
+fn change(table: &mut Table, services: Vec<(Key, Rules)>) -> TableDiff {
+    let mut change = TableDiff::default();
+    for (key, rules) in services {
+        table.set(&key, rules, &mut change);
+    }
+    change
+}
+
+/// A service of this name with these endpoints, and where it stands.
+fn named(name: &str, address: &str, endpoints: &[(u8, &str)]) -> (Key, Rules) {
+    let service = service(name, address, json!({}));
+    (Key::new("a", name), rules(&service, [&slice(endpoints)], &around()))
+}
+
+fn gone(name: &str) -> (Key, Rules) {
+    (Key::new("a", name), Rules::default())
+}
+
+/// The fields of a service that uses every feature.
+fn everything() -> Value {
+    json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local",
+        "healthCheckNodePort": 30999, "externalIPs": ["192.0.2.9"], "sessionAffinity": "ClientIP",
+        "ports": [{"port": 80, "nodePort": 30080}],
+        "loadBalancerSourceRanges": ["198.51.100.0/24", "0.0.0.0/0", "203.0.113.1/32"],
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.8"}]}}})
 }
 
 #[test]
 fn a_service_leads_to_its_endpoints_or_refuses() {
     assert_eq!(
-        shown(&planned(json!({}), &[(2, "here"), (3, "there")])),
+        shown(planned(json!({}), &[(2, "here"), (3, "there")])),
         [
-            "services-1 10.96.0.7 . tcp . 80 : 172.16.0.2 . 8080",
-            "services-2 10.96.0.7 . tcp . 80 : 172.16.0.3 . 8080",
-            "cluster-ips 10.96.0.7 comment \"a/web\"",
-            "hairpins 172.16.0.2 . 172.16.0.2",
+            "cluster-ips { 10.96.0.7 comment \"a/web\" }",
+            "endpoints { 0:4000 comment \"a/web\" : 172.16.0.2 . 8080, \
+                         0:4001 comment \"a/web\" : 172.16.0.3 . 8080 }",
+            "hairpins { 172.16.0.2 . 172.16.0.2 }",
+            "services { 10.96.0.7 . tcp . 80 : 0:4000 }",
+            "sizes { 0:4000 . 2 }",
+            "slots { 0:4000 . 0 : 0:4000, 0:4000 . 1 : 0:4001 }",
         ]
     );
-    let none = ["services-refused 10.96.0.7 . tcp . 80", "cluster-ips 10.96.0.7 comment \"a/web\""];
-    assert_eq!(shown(&planned(json!({}), &[])), none);
+    let none = [
+        "cluster-ips { 10.96.0.7 comment \"a/web\" }",
+        "services-refused { 10.96.0.7 . tcp . 80 }",
+    ];
+    assert_eq!(shown(planned(json!({}), &[])), none);
     for nothing in [
         json!({"clusterIP": "None"}),
         json!({"type": "ExternalName", "clusterIP": null, "externalName": "example.org"}),
@@ -97,69 +134,54 @@ fn connections_from_outside_stay_on_the_node_if_they_must() {
         "loadBalancerSourceRanges": ["198.51.100.0/24"],
         "status": {"loadBalancer": {"ingress": [
             {"ip": "192.0.2.8"}, {"ip": "192.0.2.7", "ipMode": "Proxy"}, {"hostname": "x"}]}}});
-    let there = planned(balancer.clone(), &[(3, "there")]);
-    assert_eq!(there.health, Some((30999, 0)));
-    assert_eq!(
-        shown(&there),
-        [
-            "services-1 10.96.0.7 . tcp . 80 : 172.16.0.3 . 8080",
-            "external 192.0.2.8 . tcp . 80 : goto from-outside/a/web/tcp/80",
-            "external-dropped 192.0.2.8 . tcp . 80",
-            "external 192.0.2.9 . tcp . 80 : goto from-outside/a/web/tcp/80",
-            "external-dropped 192.0.2.9 . tcp . 80",
-            "node-ports tcp . 30080 : goto from-outside/a/web/tcp/80",
-            "node-ports-dropped tcp . 30080",
-            "guarded 192.0.2.8 . tcp . 80 : goto guard/a/web/tcp/80",
-            "cluster-ips 10.96.0.7 comment \"a/web\"",
-            "any/a/web/tcp/80: meta l4proto tcp dnat to 172.16.0.3:8080",
-            "from-outside/a/web/tcp/80: ip saddr 172.16.0.0/16 goto any/a/web/tcp/80; \
-             fib saddr type local goto any/a/web/tcp/80",
-            "guard/a/web/tcp/80: ip saddr 198.51.100.0/24 return; drop",
-        ]
-    );
-    let here = planned(balancer, &[(2, "here"), (3, "there")]);
-    assert_eq!(here.health, Some((30999, 1)));
-    assert!(
-        here.chains["from-outside/a/web/tcp/80"].contains(&"goto near/a/web/tcp/80".to_owned())
-    );
-    assert_eq!(here.chains["near/a/web/tcp/80"], ["meta l4proto tcp dnat to 172.16.0.2:8080"]);
+    let mut table = Table::default();
+    let web = |endpoints| vec![(Key::new("a", "web"), planned(balancer.clone(), endpoints))];
+    let there = apply(&mut table, web(&[(3, "there")]));
+    for line in [
+        "external { 192.0.2.8 . tcp . 80 : 0:4000, 192.0.2.9 . tcp . 80 : 0:4000 }",
+        "external-dropped { 192.0.2.8 . tcp . 80, 192.0.2.9 . tcp . 80 }",
+        "node-ports { tcp . 30080 : 0:4000 }",
+        "node-ports-dropped { tcp . 30080 }",
+        "guarded { 192.0.2.8 . tcp . 80 }",
+        "allowed-sources { 192.0.2.8 . tcp . 80 . 198.51.100.0 . 198.51.100.255 }",
+    ] {
+        assert!(there.contains(line), "{line}: {there}");
+    }
+    assert_eq!(table.health(30999), Some((Key::new("a", "web"), 0)));
+
+    let here = apply(&mut table, web(&[(2, "here"), (3, "there")]));
+    for line in [
+        "delete element ip t node-ports-dropped { tcp . 30080 }",
+        "add element ip t node-ports-local { tcp . 30080 : 0:8000 }",
+        "0:8000 comment \"a/web\" : 172.16.0.2 . 8080 }",
+        "0:8000 . 1 }",
+    ] {
+        assert!(here.contains(line), "{line}: {here}");
+    }
+    assert_eq!(table.health(30999), Some((Key::new("a", "web"), 1)));
 
     let inside = planned(json!({"internalTrafficPolicy": "Local"}), &[(3, "there")]);
-    assert_eq!(shown(&inside)[0], "services-dropped 10.96.0.7 . tcp . 80");
+    assert_eq!(shown(inside)[1], "services-dropped { 10.96.0.7 . tcp . 80 }");
 }
 
 #[test]
-fn a_client_stays_with_its_endpoint() {
-    let affinity = json!({"sessionAffinity": "ClientIP",
-        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
-    let rules = planned(affinity, &[(2, "here"), (3, "there")]);
-    let of = |last: u8| format!("a/web/tcp/80/172.16.0.{last}/8080");
-    assert_eq!(rules.clients.len(), 2);
-    assert_eq!(rules.clients[&format!("clients-60/{}", of(2))], 60);
-    assert_eq!(
-        rules.chains["any/a/web/tcp/80"],
-        [
-            format!("ip saddr @clients-60/{0} goto to-60/{0}", of(2)),
-            format!("ip saddr @clients-60/{0} goto to-60/{0}", of(3)),
-            format!("numgen random mod 2 0 goto to-60/{}", of(2)),
-            format!("goto to-60/{}", of(3)),
-        ]
-    );
-}
-
-#[test]
-fn many_endpoints_and_long_names_are_shortened() {
-    let many: Vec<(u8, &str)> = (1..=200).map(|last| (last, "there")).collect();
-    let rules = planned(json!({}), &many);
-    let chain = &rules.chains["any/a/web/tcp/80"];
-    assert_eq!(chain.len(), 1);
-    assert!(chain[0].contains("mod 200 map { 0 : 172.16.0.1 . 8080, "), "{}", chain[0]);
-
-    let mut long = service(&"n".repeat(63), "10.96.0.7", json!({"sessionAffinity": "ClientIP"}));
-    long.metadata.namespace = Some("s".repeat(63));
-    let rules = super::plan::rules(&long, [&slice(&[(2, "here")])], &around());
+fn a_health_check_port_passes_from_one_service_to_another() {
     let mut table = Table::default();
-    change(&mut table, vec![(Key::of(&long), Some(rules))]);
+    let with_port = |name| (Key::new("a", name), planned(everything(), &[(2, "here")]));
+    change(&mut table, vec![with_port("old")]);
+    let moved = change(&mut table, vec![with_port("new"), gone("old")]);
+    assert_eq!(moved.health_ports, [30999].into());
+    assert_eq!(table.health(30999), Some((Key::new("a", "new"), 1)));
+    assert_eq!(change(&mut table, vec![gone("new")]).health_ports, [30999].into());
+    assert_eq!(table.health(30999), None);
+}
+
+#[test]
+fn the_longest_names_fit_into_comments() {
+    let mut long = service(&"n".repeat(63), "10.96.0.7", json!({}));
+    long.metadata.namespace = Some("s".repeat(63));
+    let mut table = Table::default();
+    change(&mut table, vec![(Key::of(&long), rules(&long, [&slice(&[(2, "here")])], &around()))]);
     assert!(ruleset_after(&[table.whole(&frame())]).contains(&Key::of(&long).to_string()));
 }
 
@@ -177,118 +199,79 @@ fn udp_flows_are_known_by_their_fronts() {
     );
 }
 
-/// A service of this name with these endpoints, and where it stands.
-fn named(name: &str, address: &str, endpoints: &[(u8, &str)]) -> (Key, Option<Rules>) {
-    let service = service(name, address, json!({}));
-    (Key::new("a", name), Some(rules(&service, [&slice(endpoints)], &around())))
-}
-
-fn change(table: &mut Table, services: Vec<(Key, Option<Rules>)>) -> TableDiff {
-    let mut change = TableDiff::default();
-    for (key, rules) in services {
-        table.set(&key, rules, &mut change);
-    }
-    change
-}
-
 #[test]
 fn only_what_changed_is_written() {
     let mut table = Table::default();
-    let web = |endpoints| named("web", "10.96.0.7", endpoints);
+    let web = |endpoints: &[(u8, &str)]| named("web", "10.96.0.7", endpoints);
     let other = || named("other", "10.96.0.8", &[(3, "there")]);
-    let first = change(&mut table, vec![web(&[(2, "here")]), other()]);
-    let of_both = table.commands(&frame(), &first);
-    assert!(of_both.contains("add element ip t hairpins { 172.16.0.2 . 172.16.0.2 }"), "{of_both}");
-
-    let moved = change(&mut table, vec![web(&[(4, "there")]), other()]);
+    let many: Vec<_> = (1..=200).map(|last| (last, "there")).collect();
+    apply(&mut table, vec![web(&many), other()]);
     assert_eq!(
-        table.commands(&frame(), &moved),
-        "delete element ip t hairpins { 172.16.0.2 . 172.16.0.2 }\n\
-         delete element ip t services-1 { 10.96.0.7 . tcp . 80 }\n\
-         add element ip t services-1 { 10.96.0.7 . tcp . 80 : 172.16.0.4 . 8080 }\n"
+        apply(&mut table, vec![web(&many[1..]), other()]),
+        "delete element ip t endpoints { 0:4000 }\n\
+         delete element ip t slots { 0:4000 . 0, 0:4000 . 199 }\n\
+         add element ip t slots { 0:4000 . 0 : 0:40c7 }\n"
     );
-
-    let ended = change(&mut table, vec![web(&[]), (Key::new("a", "other"), None)]);
-    assert_eq!(
-        table.commands(&frame(), &ended),
-        "delete element ip t cluster-ips { 10.96.0.8 }\n\
-         delete element ip t services-1 { 10.96.0.7 . tcp . 80, 10.96.0.8 . tcp . 80 }\n\
-         add element ip t services-refused { 10.96.0.7 . tcp . 80 }\n"
-    );
+    assert_eq!(apply(&mut table, vec![named("new", "10.96.0.9", &many), gone("new")]), "");
 }
 
 /// Chains, sets and jumps are what makes each later transaction slower.
 #[test]
-fn ordinary_services_add_only_data() {
+fn services_add_only_elements() {
     let mut table = Table::default();
-    let exposed = json!({"externalIPs": ["192.0.2.9"], "ports": [{"port": 80, "nodePort": 30080}]});
-    for count in 0..=32 {
+    for count in (0..=40).chain([255, 0]) {
         let endpoints: Vec<_> = (0..count).map(|last| (last, "here")).collect();
-        let rules = planned(exposed.clone(), &endpoints);
-        let change = change(&mut table, vec![(Key::new("a", "web"), Some(rules))]);
-        for line in table.commands(&frame(), &change).lines() {
+        let web = (Key::new("a", "web"), planned(everything(), &endpoints));
+        for line in apply(&mut table, vec![web]).lines() {
             assert!(line.contains(" element ") && !line.contains("goto"), "{line}");
         }
     }
 }
 
 #[test]
-fn the_kernel_takes_every_transaction() {
-    let all = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
-        "healthCheckNodePort": 30999, "externalIPs": ["192.0.2.9"], "sessionAffinity": "ClientIP",
-        "ports": [{"port": 80, "nodePort": 30080}], "loadBalancerSourceRanges": ["198.51.100.0/24"],
-        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.8"}]}}});
+fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
+    let sticky = |seconds: u32, endpoints| {
+        let mut fields = everything();
+        fields["sessionAffinityConfig"] = json!({"clientIP": {"timeoutSeconds": seconds}});
+        (Key::new("a", "web"), planned(fields, endpoints))
+    };
     let many: Vec<(u8, &str)> = (1..=40).map(|last| (last, "there")).collect();
-    let sticky = |endpoints| (Key::new("a", "web"), Some(planned(all.clone(), endpoints)));
     let mut table = Table::default();
-    change(
-        &mut table,
-        vec![sticky(&[(2, "here"), (3, "there")]), named("other", "10.96.0.8", &many)],
-    );
+    let empty = ruleset_after(&[table.whole(&frame())]);
+    let other = |endpoints| named("other", "10.96.0.8", endpoints);
+    change(&mut table, vec![sticky(60, &[(2, "here"), (3, "there")]), other(&many)]);
     let mut transactions = vec![table.whole(&frame()), table.whole(&frame())];
-    let mut leftovers = Leftovers::default();
     for step in [
-        vec![sticky(&[(3, "there")]), named("new", "10.96.0.9", &[(5, "here")])],
-        vec![(Key::new("a", "web"), None), named("other", "10.96.0.8", &[])],
-        vec![sticky(&[(2, "here")]), (Key::new("a", "new"), None)],
+        vec![sticky(61, &[(3, "there")]), named("new", "10.96.0.9", &[(5, "here")])],
+        vec![gone("web"), other(&[])],
+        vec![sticky(62, &[(2, "here")]), gone("new"), other(&many[7..9])],
     ] {
-        let change = change(&mut table, step);
-        transactions.push(table.commands(&frame(), &change));
-        leftovers.follow(&change);
+        transactions.push(apply(&mut table, step));
     }
-    transactions.push(leftovers.commands("t"));
-    let out = ruleset_after(&transactions);
-    assert!(
-        out.contains("tcp . 30080 : goto from-outside/a/web/tcp/80")
-            && !out.contains("a/new")
-            && !out.contains("any/a/other"),
-        "{out}"
-    );
+    let listed = ruleset_after(&transactions);
+    assert!(listed.contains("offset 62 @timeouts") && !listed.contains("offset 61"), "{listed}");
+    // An administrator may save the listing and load it again.
+    assert!(ruleset_after(&[listed]).contains("a/web"));
+    transactions.push(apply(&mut table, vec![gone("web"), gone("other")]));
+    assert_eq!(ruleset_after(&transactions), empty);
 }
 
 #[test]
 fn an_address_that_two_claim_passes_to_the_second() {
-    let with = |name: &str, address: &str, endpoints: &[(u8, &str)]| {
+    let with = |name: &str, address: &str| {
         let service = service(name, address, json!({"externalIPs": ["192.0.2.9"]}));
-        rules(&service, [&slice(endpoints)], &around())
+        (Key::new("a", name), rules(&service, [&slice(&[(2, "there")])], &around()))
     };
     let mut table = Table::default();
-    let (one, two) = (Key::new("a", "one"), Key::new("a", "two"));
-    let mut change = TableDiff::default();
-    table.set(&two, Some(with("two", "10.96.0.2", &[(3, "there"), (4, "there")])), &mut change);
-    table.set(&one, Some(with("one", "10.96.0.1", &[(2, "there")])), &mut change);
-    let whole = table.whole(&frame());
-    assert!(whole.contains("192.0.2.9 . tcp . 80 : 172.16.0.2 . 8080"), "{whole}");
-    assert_eq!(whole.matches("192.0.2.9").count(), 1, "the endpoints of both are mixed");
-    let mut change = TableDiff::default();
-    table.set(&one, None, &mut change);
-    let commands = table.commands(&frame(), &change);
+    let both = apply(&mut table, vec![with("two", "10.96.0.2"), with("one", "10.96.0.1")]);
     assert!(
-        commands.contains("delete element ip t external-1 { 192.0.2.9 . tcp . 80 }"),
-        "{commands}"
+        both.contains("10.96.0.1 . tcp . 80 : 0:8000, 10.96.0.2 . tcp . 80 : 0:4000"),
+        "{both}"
     );
-    let passes = "add element ip t external-2 { 192.0.2.9 . tcp . 80 : 172.16.0.4 . 8080 }";
-    assert!(commands.trim_end().ends_with(passes), "{commands}");
+    assert!(both.contains("external { 192.0.2.9 . tcp . 80 : 0:8000 }"), "{both}");
+    let passes = apply(&mut table, vec![gone("one")]);
+    assert!(passes.contains("delete element ip t external { 192.0.2.9 . tcp . 80 }"), "{passes}");
+    assert!(passes.ends_with("add element ip t external { 192.0.2.9 . tcp . 80 : 0:4000 }\n"));
 }
 
 #[test]
@@ -299,7 +282,7 @@ fn nobody_takes_over_another_services_own_address() {
         let ports = json!([{"name": "", "port": 53, "protocol": "UDP"}, {"name": "", "port": 80, "protocol": "TCP"}]);
         slice.ports = serde_json::from_value(ports).unwrap();
         let rules = rules(&service(name, address, more), [&slice], &around());
-        (Key::new("a", name), Some(rules))
+        (Key::new("a", name), rules)
     };
     let taker = json!({"externalIPs": ["10.96.0.1", "192.0.2.9"], "ports": udp});
     let mut table = Table::default();
@@ -310,10 +293,10 @@ fn nobody_takes_over_another_services_own_address() {
     assert_eq!(fronts, ["10.96.0.1", "10.96.0.7", "192.0.2.9"]);
     assert_eq!(table.flows().len(), 3);
     let whole = table.whole(&frame());
-    assert!(whole.contains("services-1 { 10.96.0.1 . tcp . 80 : "), "{whole}");
+    assert!(whole.contains("services { 10.96.0.1 . tcp . 80 : "), "{whole}");
     // The kernel asks for own addresses first, and goes no further for those.
     let at = |text: &str| whole.find(text).unwrap_or_else(|| panic!("{text}: {whole}"));
     assert!(at("jump to-services") < at("ip daddr @cluster-ips return"));
-    assert!(at("ip daddr @cluster-ips return") < at("jump to-external"));
+    assert!(at("ip daddr @cluster-ips return") < at("jump to-external\n"));
     assert!(at("ip daddr @cluster-ips goto refuse") < at("jump close-external"));
 }

@@ -17,7 +17,7 @@ from harness.bulk import Connections
 from harness.network import accepts, endpoint_slice, expose, image, namespace_thread, start
 
 SERVICES = int(os.environ.get("SERVICES", 10_000))
-STICKY = int(os.environ.get("STICKY", 0))
+MIXED = "MIXED" in os.environ
 KUBE_PROXY = os.environ.get("KUBE_PROXY")
 SERVER, CLIENT = lab.WORKERS
 REDIS, IPERF, CLOSED = 6379, 5201, 9
@@ -62,23 +62,32 @@ def kube_proxy(api):
 
 
 def add_services(api, numbers):
-    """Creates Services with two endpoints each."""
+    """Creates Services with two endpoints each; with MIXED, every second one has one of four features."""
 
     def requests():
         for number in numbers:
-            name = f"s{number}"
-            service = {"metadata": {"name": name}, "spec": {"ports": [{"name": "http", "port": 80}]}}
-            if number >= SERVICES - STICKY:
-                service["spec"]["sessionAffinity"] = "ClientIP"
-            yield "POST", api.services.path(), service
-            yield (
-                "POST",
-                api.endpointslices.path(),
-                endpoint_slice(name, name, ["172.16.250.1", "172.16.250.2"]),
-            )
+            name, spec = f"s{number}", {"ports": [{"name": "http", "port": 80}]}
+            address = f"198.18.{number >> 8}.{number & 255}"
+            feature = number % 8 if MIXED else None
+            if feature == 0:
+                spec["sessionAffinity"] = "ClientIP"
+                spec["sessionAffinityConfig"] = {"clientIP": {"timeoutSeconds": number + 1}}
+            elif feature == 1:
+                spec |= {"externalIPs": [address], "externalTrafficPolicy": "Local"}
+            elif feature == 2:
+                spec |= {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": False}
+                spec["loadBalancerSourceRanges"] = ["192.168.1.0/24", "10.0.0.0/8"]
+            yield "POST", api.services.path(), {"metadata": {"name": name}, "spec": spec}
+            endpoints = [f"172.16.250.{last}" for last in range(1, 41 if feature == 3 else 3)]
+            yield "POST", api.endpointslices.path(), endpoint_slice(name, name, endpoints)
+            if feature == 2:
+                balancers[name] = {"status": {"loadBalancer": {"ingress": [{"ip": address}]}}}
 
+    balancers = {}
     with Connections(api) as connections:
         connections.send(requests())
+    for name, status in balancers.items():
+        api.services.patch(f"{name}/status", status)
 
 
 def throughput(machine, address):
@@ -180,8 +189,9 @@ def main():
         {"name": "tcp", "port": IPERF},
         {"name": "udp", "port": IPERF, "protocol": "UDP"},
     ]
-    load = expose(api, "load", ports=ports)["clusterIP"]
-    probe = expose(api, "probe", selector=None)["clusterIP"]
+    affinity = {"sessionAffinity": "ClientIP"} if MIXED else {}
+    load = expose(api, "load", ports=ports, **affinity)["clusterIP"]
+    probe = expose(api, "probe", selector=None, **affinity)["clusterIP"]
     api.endpointslices.create(endpoint_slice("probe", "probe", [ip], port=REDIS))
     print("| figure | value |\n|---|---|")
     report("`kubectl run` to Running", start_latency(api))

@@ -1,9 +1,6 @@
 """Traffic between pods and through Services."""
 
-import collections
-import contextlib
 import json
-import select
 import socket
 import struct
 
@@ -206,28 +203,6 @@ def test_sctp_is_translated(api):
         return api.exec("b", "xxd -p /tmp/sctp")[4:8] == f"{9000:04x}"
 
     eventually(arrives)
-
-
-@pytest.mark.parametrize("count", [3, 32, 33])
-def test_endpoints_get_equal_shares(api, count):
-    """Up to 32 are in maps that all Services share."""
-    name, own = f"shares-{count}", lab.ADDRESSES[lab.MASTER]
-    with contextlib.ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server((own, 0))) for _ in range(count)]
-        address = expose(api, name, selector=None)["clusterIP"]
-        for port in (listener.getsockname()[1] for listener in listeners):
-            api.endpointslices.create(endpoint_slice(f"{name}-{port}", name, [own], port=port))
-
-        def chosen():
-            with socket.create_connection((address, 80), 3):
-                listener = select.select(listeners, [], [], 30)[0][0]
-                listener.accept()[0].close()
-                return listener
-
-        eventually(lambda: len({chosen() for _ in range(10 * count)}) == count)
-        shares = collections.Counter(chosen() for _ in range(200 * count))
-        # Six standard deviations.
-        assert all(115 < shares[listener] < 285 for listener in listeners)
 
 
 def test_external_ip(api):
