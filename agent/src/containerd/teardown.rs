@@ -158,7 +158,7 @@ pub(crate) fn mounts_below(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// mountinfo writes blanks and backslashes as octal escapes.
-fn unescape(text: &str) -> String {
+pub(crate) fn unescape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let bytes = text.as_bytes();
     let mut at = 0;

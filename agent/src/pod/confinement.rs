@@ -3,13 +3,16 @@
 // Differs from Kubernetes: the ID ranges of user namespaces are not read from /etc/subuid.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMountStatus};
 use parking_lot::Mutex;
 
+use super::Local;
 use super::worker::Worker;
-use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, USER_NAMESPACE_IDS};
-use crate::volume::Volumes;
+use crate::pod_spec::all_containers;
+use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, Propagation, USER_NAMESPACE_IDS};
+use crate::volume::{Volumes, propagation};
 
 const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// The file in a pod's directory that records the first host ID of its user namespace.
@@ -36,7 +39,38 @@ pub(super) fn apparmor(pod: &Pod, wanted: &Wanted) -> Option<Profile> {
     })
 }
 
+/// A container's mounts as its status shows them.
+pub(super) fn mount_statuses(wanted: &Wanted, local: &Local) -> Option<Vec<VolumeMountStatus>> {
+    let statuses = wanted.volume_mounts.as_ref()?.iter().map(|mount| {
+        let recursive = match mount.recursive_read_only.as_deref() {
+            _ if mount.read_only != Some(true) => None,
+            Some("IfPossible") => local.recursive_read_only,
+            mode => Some(mode == Some("Enabled")),
+        };
+        let mode = recursive.map(|it| if it { "Enabled" } else { "Disabled" });
+        VolumeMountStatus {
+            name: mount.name.clone(),
+            mount_path: mount.mount_path.clone(),
+            read_only: mount.read_only.filter(|it| *it),
+            recursive_read_only: mode.map(str::to_owned),
+            volume_status: None,
+        }
+    });
+    Some(statuses.collect())
+}
+
 impl Worker {
+    /// Finds out, for the status, what `recursiveReadOnly: IfPossible` comes to.
+    pub(super) async fn resolve_recursive_read_only(&mut self, pod: &Pod) {
+        let is_asked = all_containers(pod)
+            .flat_map(|it| it.volume_mounts.iter().flatten())
+            .any(|it| it.recursive_read_only.as_deref() == Some("IfPossible"));
+        if is_asked && self.local.recursive_read_only.is_none() {
+            let features = self.handler_features(pod).await.ok();
+            self.local.recursive_read_only = features.map(|it| it.recursive_read_only);
+        }
+    }
+
     async fn handler_features(&self, pod: &Pod) -> Result<HandlerFeatures, String> {
         let handler = self.runtime_handler(pod).await?;
         Ok(self.shared.host.features.handlers.get(&handler).copied().unwrap_or_default())
@@ -78,6 +112,13 @@ impl Worker {
             *file = format!("{}/seccomp/{file}", host.kubelet_dir.display());
         } else if host.settings.seccomp_default && !has_seccomp {
             spec.security.seccomp = Profile::RuntimeDefault;
+        }
+        let root = &host.kubelet_dir;
+        let mut propagating =
+            spec.mounts.iter().filter(|it| it.propagation != Propagation::Private);
+        if propagating.any(|it| Path::new(&it.host).starts_with(root)) {
+            propagation::make_shared(root)
+                .map_err(|error| format!("cannot make {} shared: {error}", root.display()))?;
         }
         for asked in wanted.volume_mounts.iter().flatten() {
             let Some(mode @ ("Enabled" | "IfPossible")) = asked.recursive_read_only.as_deref()

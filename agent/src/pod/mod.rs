@@ -101,6 +101,8 @@ pub struct Local {
     pub sandbox_retry_at: Millis,
     /// Probes' findings, by container id.
     pub probes: BTreeMap<String, ProbeState>,
+    /// What `recursiveReadOnly: IfPossible` comes to, once that is known.
+    pub recursive_read_only: Option<bool>,
 }
 
 impl Local {

@@ -143,6 +143,7 @@ fn container(
         image: wanted.image.clone().unwrap_or_default(),
         last_state: Some(earlier.clone().unwrap_or_default()),
         started: Some(false),
+        volume_mounts: super::confinement::mount_statuses(wanted, view.local),
         ..ContainerStatus::default()
     };
     let Some(latest) = latest else {

@@ -174,6 +174,7 @@ impl Worker {
 
     /// Brings the pod as far as it can be brought now. Gives the longest time to the next look.
     async fn sync(&mut self, pod: &Pod) -> Duration {
+        self.resolve_recursive_read_only(pod).await;
         for _ in 0..MOVES_MAX {
             let observed = match self.shared.runtime.observe(&self.uid).await {
                 Ok(observed) => observed,

@@ -16,6 +16,7 @@ mod mounted;
 mod owners;
 mod ownership;
 pub mod payload;
+pub(crate) mod propagation;
 mod sized;
 pub mod sub_path;
 mod tokens;

@@ -109,6 +109,13 @@ def test_old_runtime_refuses_a_recursive_read_only_mount(solo):
     assert solo.pods.get("p")["status"]["phase"] == "Pending"
 
 
+@old_runtime
+def test_status_shows_that_a_mount_could_not_be_recursive(solo):
+    mount = {"name": "v", "mountPath": "/v", "readOnly": True, "recursiveReadOnly": "IfPossible"}
+    started = solo.start(pod("p", container(volumeMounts=[mount]), volumes=[{"name": "v", "emptyDir": {}}]))
+    assert mount | {"recursiveReadOnly": "Disabled"} in container_status(started)["volumeMounts"]
+
+
 def test_containers_may_use_transparent_huge_pages(solo):
     (own,) = re.findall("THP_enabled.*\n", Path("/proc/self/status").read_text())
     assert solo.run(pod("p", container("grep THP_enabled /proc/self/status"))) == own

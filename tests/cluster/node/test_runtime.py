@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from harness import container, images, lab, pod
+from harness.pods import container_status
 from harness.private_node import NAME, private_node
 
 MOUNT = {"name": "v", "mountPath": "/v"}
@@ -57,10 +58,12 @@ def test_each_user_namespace_has_its_own_ids(node, solo):
 )
 def test_recursive_read_only_mount(solo, mode, writable):
     main = container(volumeMounts=[MOUNT | {"readOnly": True, "recursiveReadOnly": mode}])
-    solo.start(pod("p", main, volumes=[{"name": "v", "hostPath": {"path": "/dev"}}]))
+    started = solo.start(pod("p", main, volumes=[{"name": "v", "hostPath": {"path": "/dev"}}]))
     # /dev/shm is a mount of its own.
     said = solo.exec("p", "file=$(mktemp -p /v/shm 2>&1) && rm $file && echo written || echo $file")
     assert ("written" if writable else "Read-only") in said
+    reported = MOUNT | {"readOnly": True, "recursiveReadOnly": "Disabled" if writable else "Enabled"}
+    assert reported in container_status(started)["volumeMounts"]
 
 
 def test_strict_supplemental_groups_ignore_the_image(node, solo):

@@ -127,6 +127,21 @@ def test_an_inline_volume_is_republished_with_a_token(api, driver):
     eventually(lambda: "NodePublishVolume" in calls)
 
 
+def test_a_mount_made_in_a_drivers_container_reaches_other_pods(api):
+    place = {"hostPath": {"path": f"/var/lib/kubelet/plugins/{api.namespace}", "type": "DirectoryOrCreate"}}
+    plugin = mounting("plugin", {"data": place}, nodeName=W1)
+    [main] = plugin["spec"]["containers"]
+    main["securityContext"] = {"privileged": True}
+    main["volumeMounts"][0]["mountPropagation"] = "Bidirectional"
+    api.start(plugin)
+    api.exec("plugin", "mkdir data/volume && mount -t tmpfs none data/volume")
+    try:
+        api.exec("plugin", "echo mounted >data/volume/file")
+        assert api.run(mounting("user", {"data": place}, "cat data/volume/file", nodeName=W1)) == "mounted\n"
+    finally:
+        api.exec("plugin", "umount data/volume")
+
+
 @serial
 def test_a_volume_leaves_a_node_that_is_out_of_service(api, driver, kubectl):
     provision(api)
