@@ -9,6 +9,7 @@ pub(crate) mod plan;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -19,7 +20,7 @@ use tokio::sync::Notify;
 use self::images::Images;
 use self::plan::{Candidate, Starved};
 use crate::events::EventType;
-use crate::node::machine::{Pressure, memory_left};
+use crate::node::machine::memory_left;
 use crate::pod::Shared;
 
 /// How often it is looked (the kubelet's).
@@ -84,11 +85,15 @@ pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) 
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
         images.look(&shared, &data).await;
+        let exceed = allocatable_memory_left(&shared) < 0;
+        if shared.host.pods_exceed_memory.swap(exceed, Ordering::Relaxed) != exceed {
+            shared.host.status_changed.notify_one();
+        }
         let pods = shared.known.pods();
         if end_those_over_limits(&shared, &pods).await {
             continue;
         }
-        let pressure = Pressure::read(&data, &shared.host.settings);
+        let pressure = shared.host.pressure(&data);
         let starved = [
             (pressure.memory, Starved::Memory),
             (pressure.disk, Starved::Disk),
@@ -103,6 +108,12 @@ pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) 
             relieve(&shared, &pods, starved).await;
         }
     }
+}
+
+/// Allocatable memory less what all pods use: the kubelet's signal `allocatableMemory.available`
+/// less its threshold. With reservations, pods reach their cgroup's limit while the machine has memory.
+fn allocatable_memory_left(shared: &Shared) -> i64 {
+    shared.node.allocatable.1 - shared.stats.working_set(&shared.node.cgroup) as i64
 }
 
 /// Ends pods that have written more than they may. True: there was one.
@@ -143,7 +154,8 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
             pods.iter().filter_map(one).collect()
         }
         Starved::Memory | Starved::Processes => {
-            let Ok(sample) = shared.stats.sample(shared).await else { return };
+            // A cached sample may be older than the pod that causes the shortage.
+            let Ok(sample) = shared.stats.take(shared, None).await else { return };
             let one = |pod: &Arc<Pod>| {
                 let uid = pod.metadata.uid.as_deref()?;
                 let found = sample.pods.iter().find(|it| it.uid == uid)?;
@@ -176,8 +188,10 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
     let Some(first) = plan::first_to_go(candidates, starved) else { return };
     let threshold =
         shared.host.settings.threshold("memory.available", shared.host.machine.memory_bytes);
-    let left = (starved == Starved::Memory)
-        .then(|| (threshold as i64, memory_left().unwrap_or_default() as i64));
+    let left = (starved == Starved::Memory).then(|| {
+        let for_pods = (allocatable_memory_left(shared) + threshold as i64).max(0);
+        (threshold as i64, for_pods.min(memory_left().unwrap_or_default() as i64))
+    });
     let message = plan::message(&first, starved, left);
     end(
         shared,

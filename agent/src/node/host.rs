@@ -1,7 +1,7 @@
 //! What the heartbeat and the pod workers both need to know about the machine: its settings,
 //! its allocatable resources, its devices and what its runtime supports.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::{
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use tokio::sync::Notify;
 
-use super::machine::Machine;
+use super::machine::{Machine, Pressure};
 use super::settings::Settings;
 use crate::cgroups::Cgroups;
 use crate::devices::Devices;
@@ -33,6 +33,8 @@ pub struct Host {
     pub(crate) mirrors: Mirrors,
     pub(crate) image_mounter: Mounter,
     pub(crate) shutting_down: AtomicBool,
+    /// Whether the pods together used more than the allocatable memory when eviction last looked.
+    pub(crate) pods_exceed_memory: AtomicBool,
     /// Asks the heartbeat to report the node status now.
     pub(crate) status_changed: Notify,
 }
@@ -40,6 +42,13 @@ pub struct Host {
 impl Host {
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.shutting_down.load(Ordering::Relaxed)
+    }
+
+    /// What the machine is short of, or its pods within their share. `data` is on the watched disk.
+    pub(crate) fn pressure(&self, data: &Path) -> Pressure {
+        let mut pressure = Pressure::read(data, &self.settings);
+        pressure.memory |= self.pods_exceed_memory.load(Ordering::Relaxed);
+        pressure
     }
 
     /// Millicores and bytes of memory that pods may request in total.

@@ -22,7 +22,6 @@ use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use self::host::Host;
-use self::machine::Pressure;
 use self::status::Facts;
 use crate::api::ApiError;
 use crate::limits::{LEASE_SECONDS, NODE_REPORT_EVERY, NODE_STATUS_EVERY};
@@ -122,11 +121,8 @@ impl Heartbeat {
                 .map_err(|error| format!("container runtime is down: {error}"))
         };
         let images = self.runtime.images().await.unwrap_or_default();
-        let pressure = self
-            .data
-            .as_deref()
-            .map(|data| Pressure::read(data, &self.host.settings))
-            .unwrap_or_default();
+        let pressure =
+            self.data.as_deref().map(|data| self.host.pressure(data)).unwrap_or_default();
         let nodes: Api<Node> = Api::all(self.client.clone());
         // The periodic look is served by the API server's cache, unless that may lack the last write.
         let is_settled = last.is_some_and(|(_, sent)| sent.elapsed() >= NODE_STATUS_EVERY / 2);

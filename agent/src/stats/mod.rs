@@ -118,6 +118,11 @@ impl Stats {
         Ok(sample)
     }
 
+    /// The working set of a cgroup now, in bytes; 0 if there is no such group.
+    pub(crate) fn working_set(&self, group: &str) -> u64 {
+        self.groups.usage(group).map_or(0, |usage| usage.working_set_bytes)
+    }
+
     /// What pods have written to the disk, at most a minute ago.
     pub(crate) async fn disks(&self, shared: &Shared) -> Arc<Disks> {
         let mut last = self.disks.lock().await;
@@ -132,7 +137,8 @@ impl Stats {
         disks
     }
 
-    async fn take(
+    /// How things are now, with rates if there is a sample `before`.
+    pub(crate) async fn take(
         &self,
         shared: &Shared,
         before: Option<&Arc<Sample>>,
