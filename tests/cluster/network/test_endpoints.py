@@ -1,7 +1,8 @@
 """The controllers of Endpoints and EndpointSlices."""
 
-from harness import conformance, eventually, lab
+from harness import conformance, eventually, lab, pod
 from harness.network import HTTP, expect, expose, server, slices, start
+from harness.workloads import label_node
 
 
 def expect_endpoints(api, service, *wanted):
@@ -132,3 +133,37 @@ def test_endpoints_keep_up_with_new_services(api):
         expose(api, f"s{number}")
         api.endpoints.wait(f"s{number}", lambda it: it["subsets"][0]["addresses"], timeout=20)
     eventually(lambda: sum(bool(it["endpoints"]) for it in api.endpointslices.list()) == 100)
+
+
+def test_topology_mode_auto_gives_hints_while_the_zones_can_be_balanced():
+    def hints():
+        endpoints = [it for one in slices(api, "web") for it in one["endpoints"] or []]
+        return sorted(
+            (it["zone"], *(zone["name"] for zone in it.get("hints", {}).get("forZones", [])))
+            for it in endpoints
+        )
+
+    with lab.hollow_cluster(2, "--ingress-ports=none") as api:
+        nodes = dict(zip("ab", api.nodes.names()))
+        for zone, node in nodes.items():
+            label_node(api, node, **{"topology.kubernetes.io/zone": zone})
+        for number, zone in enumerate("aaab"):
+            api.pods.create(pod(f"p{number}", metadata={"labels": {"app": "web"}}, nodeName=nodes[zone]))
+        expose(api, "web")
+        eventually(lambda: hints() == [("a",), ("a",), ("a",), ("b",)])
+        api.services.patch(
+            "web", {"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}}}
+        )
+        # The zones have as many CPUs, so one lends an endpoint to the other.
+        eventually(lambda: hints() == [("a", "a"), ("a", "a"), ("a", "b"), ("b", "b")])
+        api.pods.delete("p0")
+        eventually(lambda: hints() == [("a",), ("a",), ("b",)])
+
+
+def test_a_pod_in_the_host_network_finds_a_service_if_its_dns_policy_asks(api):
+    policies = {"cluster": "ClusterFirstWithHostNet", "host": "ClusterFirst"}
+    clients = [pod(name, hostNetwork=True, dnsPolicy=policy) for name, policy in policies.items()]
+    start(api, server("a"), *clients)
+    expose(api, "web")
+    expect(api, "cluster", "web", "a")
+    assert "svc.cluster.local" not in api.exec("host", "cat /etc/resolv.conf")

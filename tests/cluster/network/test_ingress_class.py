@@ -1,0 +1,74 @@
+"""Which Ingresses the built-in controller serves. Each cluster has a network namespace of its own."""
+
+import pytest
+import requests
+
+from harness import eventually
+from harness.lab import hollow_cluster
+from harness.network import accepts
+from harness.objects import named
+from harness.private_node import empty_machine
+from harness.workloads import wait_status, workload
+
+DEFAULT = "ingressclass.kubernetes.io/is-default-class"
+# The backend has no endpoints, so a host that is served differs from an unknown one by its status code.
+SERVED, UNKNOWN = 503, 404
+
+
+@pytest.fixture(autouse=True)
+def own_ports():
+    with empty_machine():
+        yield
+
+
+def create_ingress(api, name, annotations=None, **spec):
+    backend = {"service": {"name": "empty", "port": {"number": 80}}}
+    http = {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}
+    spec["rules"] = [{"host": f"{name}.example", "http": http}]
+    return api.ingresses.create({"metadata": {"name": name, "annotations": annotations}, "spec": spec})
+
+
+def status_of(name):
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.get("http://127.0.0.1", headers={"Host": f"{name}.example"}, timeout=60).status_code
+
+
+def test_only_ingresses_of_its_own_classes_are_served():
+    def is_classless():
+        return "ingressClassName" not in create_ingress(api, f"probe{len(api.ingresses.list())}")["spec"]
+
+    with hollow_cluster(1) as api:
+        api.ingressclasses.wait("kijabi")
+        api.ingressclasses.create(named("other", spec={"controller": "example.com/other"}))
+        # Admission learns of classes from a watch.
+        eventually(lambda: not is_classless())
+        assert create_ingress(api, "defaulted")["spec"]["ingressClassName"] == "kijabi"
+        api.ingressclasses.patch("kijabi", {"metadata": {"annotations": {DEFAULT: "false"}}})
+        eventually(is_classless)
+        create_ingress(api, "classless")
+        create_ingress(api, "foreign", ingressClassName="other")
+        create_ingress(api, "foreign-annotated", {"kubernetes.io/ingress.class": "other"})
+        create_ingress(api, "annotated", {"kubernetes.io/ingress.class": "kijabi"})
+
+        # Once the last Ingress is served, the controller has seen all of them.
+        api.ingresses.wait("annotated", lambda it: it["status"]["loadBalancer"]["ingress"])
+        assert status_of("annotated") == status_of("defaulted") == SERVED
+        for name in ("classless", "foreign", "foreign-annotated"):
+            assert status_of(name) == UNKNOWN, name
+            assert not api.ingresses.get(name)["status"]["loadBalancer"], name
+
+        api.ingresses.patch("defaulted", {"spec": {"ingressClassName": "other"}})
+        eventually(lambda: status_of("defaulted") == UNKNOWN)
+
+
+def test_the_controller_can_be_turned_off():
+    with hollow_cluster(1, "--ingress-ports=none") as api:
+        api.ingressclasses.create(named("mine", spec={"controller": "kijabi/ingress"}))
+        create_ingress(api, "site", ingressClassName="mine")
+        # Nothing tells that a controller did nothing. A rollout takes the others many more steps.
+        api.deployments.create(workload("later", replicas=3))
+        wait_status(api.deployments, "later", availableReplicas=3)
+        assert api.ingressclasses.names() == ["mine"]
+        assert not accepts("127.0.0.1", 80) and not accepts("127.0.0.1", 443)
+        assert not api.ingresses.get("site")["status"]["loadBalancer"]
