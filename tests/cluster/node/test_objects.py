@@ -2,8 +2,9 @@
 
 import pytest
 
-from harness import ApiError, conformance, container, pod
+from harness import ApiError, conformance, container, eventually, pod
 from harness.lifecycle import check_lifecycle
+from harness.workloads import wait_event
 
 
 @conformance(
@@ -81,6 +82,14 @@ def test_runtime_class_sets_overhead(api, overhead):
     api.runtimeclasses.create({"metadata": {"name": api.namespace}, "handler": "unknown", **fields})
     api.pods.create(pod("p", runtimeClassName=api.namespace))
     assert api.pods.wait_condition("p", "PodScheduled")["spec"].get("overhead") == overhead
+
+
+def test_handler_of_a_runtime_class_reaches_the_runtime(api):
+    api.runtimeclasses.create({"metadata": {"name": api.namespace}, "handler": "not-installed"})
+    eventually(lambda: api.pods.create(pod("p", runtimeClassName=api.namespace)))
+    message = wait_event(api, "p", "FailedCreatePodSandBox")["message"]
+    assert 'no runtime for "not-installed" is configured' in message
+    assert api.pods.get("p")["status"]["phase"] == "Pending"
 
 
 @conformance("should reject invalid sysctls")

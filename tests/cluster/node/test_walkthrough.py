@@ -10,6 +10,7 @@ import requests
 from harness import IMAGE, Kubectl, container, eventually, lab, pod, serial
 from harness.kubectl import VERSIONS
 from harness.pods import container_status
+from harness.workloads import name_of, nodes_of, scale, uids, wait_pods, workload
 
 COMPONENTS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
 
@@ -61,6 +62,42 @@ def test_c18_c22_node_table_and_uncordon(admin, version):
     assert "control-plane" in master[2] and master[4].startswith("v1.36")
     assert worker[1:3] == ["Ready,SchedulingDisabled", "<none>"]
     admin.nodes.wait("w2-k8s", lambda node: not node["spec"].get("taints"))
+
+
+@serial
+def test_c17_c20_c21_cordon_and_drain_a_worker(api, kubectl):
+    web, agent = f"web-{api.namespace}", f"agent-{api.namespace}"
+    is_worker = {"key": "kubernetes.io/hostname", "operator": "In", "values": lab.WORKERS}
+    terms = {"nodeSelectorTerms": [{"matchExpressions": [is_worker]}]}
+    spec = {"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}}
+    api.daemonsets.create(workload(agent, spec))
+    api.deployments.create(workload(web, spec | {"containers": [{"name": "main", "image": "web:1"}]}))
+    daemons, [first] = wait_pods(api, agent, len(lab.WORKERS)), wait_pods(api, web, 1)
+    node = first["spec"]["nodeName"]
+    [other] = set(lab.WORKERS) - {node}
+    # The selector leaves out what earlier tests are still deleting.
+    drain = f"drain {node} --pod-selector='app in ({web},{agent})'"
+    try:
+        assert kubectl(f"cordon {node}") == f"node/{node} cordoned\n"
+        api.nodes.wait(node, lambda it: it["spec"]["taints"])
+        scale(api.deployments, web, 3)
+        assert nodes_of(wait_pods(api, web, 3)) == sorted([node, other, other])
+        refused = kubectl.run(drain)
+        assert refused.returncode and "cannot delete DaemonSet-managed Pods" in refused.stderr
+        said = kubectl(f"{drain} --ignore-daemonsets")
+        assert f"pod/{name_of(first)} evicted" in said and f"node/{node} drained" in said
+        moved = wait_pods(api, web, 3)
+        assert nodes_of(moved) == [other] * 3
+        for one in moved:
+            url = f"http://{one['status']['podIP']}"
+            eventually(lambda: requests.get(url, timeout=5).text == f"{name_of(one)}\n")
+        runtime = lab.data(node) / "agent/containerd/c.sock"
+        running = lab.run("ctr", "-a", runtime, "-n", "k8s.io", "tasks", "list", "-q").split()
+        assert container_status(first)["containerID"].split("//")[1] not in running
+        assert uids(wait_pods(api, agent, len(lab.WORKERS))) == uids(daemons)
+    finally:
+        kubectl(f"uncordon {node}")
+    api.nodes.wait(node, lambda it: not it["spec"].get("taints"))
 
 
 def test_c27_rollout_exceeds_its_progress_deadline(api, kubectl):
