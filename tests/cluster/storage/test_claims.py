@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from harness import condition, eventually, lab
+from harness import condition, crds, eventually, lab
 from harness.storage import claim, loop_device, mounting, persistent_volume, wait_event, with_device
 
 NODE = lab.WORKERS[1]
@@ -62,6 +62,23 @@ def test_a_claim_that_is_larger_than_the_disk_gets_nothing(api):
     api.pods.create(mounting("greedy", {"data": "data"}))
     wait_event(api, "the node's disk has no room")
     assert not volume_path(api, "data").exists()
+
+
+def test_a_claim_for_a_snapshot_does_not_get_an_empty_volume(api):
+    crd = crds.definition(api, "VolumeSnapshot", "snapshot.storage.k8s.io")
+    crd["metadata"]["annotations"] = {"api-approved.kubernetes.io": "unapproved, for a test"}
+    [snapshots] = crds.install(api, crd)
+    spec = {"source": {"persistentVolumeClaimName": "original"}}
+    snapshot = eventually(lambda: snapshots.create({"metadata": {"name": "monday"}, "spec": spec}))
+    source = {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "monday"}
+    api.persistentvolumeclaims.create(claim("data", dataSource=source))
+    api.pods.create(mounting("reader", {"data": "data"}))
+    wait_event(api, "volumes cannot be filled from a data source")
+    found = api.persistentvolumeclaims.get("data")
+    assert found["spec"]["dataSource"] == found["spec"]["dataSourceRef"] == source
+    assert found["status"]["phase"] == "Pending"
+    assert f"pvc-{found['metadata']['uid']}" not in api.persistentvolumes.names()
+    assert snapshots.get("monday") == snapshot
 
 
 def test_expansion_recovers_from_a_request_that_does_not_fit(api):

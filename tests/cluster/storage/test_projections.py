@@ -138,8 +138,17 @@ def test_updates(api, type):
     resource.delete("deleted")
     resource.replace("updated", body(type, "updated", b="new"))
     eventually(lambda: files() == ["created/a:new", "updated/b:new", "required/b:new"])
-    resource.replace("updated", body(type, "updated", b="newer"))
-    eventually(lambda: "required/b:newer" in files())
+
+    # Each update follows the sight of the one before. The resync, once a minute, would show at most
+    # three of them before `eventually` gives up.
+    def has_shown_six_updates():
+        if f"required/b:{values[-1]}" in files():
+            values.append(f"v{len(values)}")
+            resource.replace("updated", body(type, "updated", b=values[-1]))
+        return len(values) > 7
+
+    values = ["new"]
+    eventually(has_shown_six_updates)
 
 
 @conformance("ConfigMap should be immutable if", "Secrets should be immutable if")
