@@ -1,11 +1,12 @@
 """Pods that abuse their node. Each abuse is bounded, and a neighbour must not notice it."""
 
+import itertools
 import os
 import socket
 
 import pytest
 
-from harness import condition, container, eventually, lab, pod
+from harness import condition, container, eventually, images, lab, pod
 from harness.pods import container_status
 from harness.private_node import NAME
 from harness.storage import mounting
@@ -46,24 +47,35 @@ def test_memory_hog_is_killed(solo):
 
 
 def test_log_flood_is_rotated_away(node, solo, tmp_path):
-    """KIJABI_LOG_FLOOD_MIB sets the size; `-rP` shows the peak."""
+    """KIJABI_LOG_FLOOD_MIB sets the least size; `-rP` shows the peak.
+
+    The flood goes on until the logs have shrunk twice, so without rotation it passes the bound.
+    """
 
     def measure():
         sizes.append(sum(file.stat().st_size for file in logs.iterdir()) >> 20)
         return sizes[-1]
 
-    def is_written():
-        measure()
-        return (tmp_path / "done").exists()
+    def is_decided():
+        if measure() >= bound:
+            return True
+        return (tmp_path / "written").exists() and sum(b < a for a, b in itertools.pairwise(sizes)) >= 2
 
-    total, sizes = int(os.environ.get("KIJABI_LOG_FLOOD_MIB", 200)), []
-    script = f"dd if=/dev/zero bs=1M count={total}; touch /node/done; while sleep 1; do echo alive; done"
+    total, bound, sizes = int(os.environ.get("KIJABI_LOG_FLOOD_MIB", 200)), 3000, []
+    script = f"""
+        dd if=/dev/zero bs=1M count={total}; touch /node/written
+        for i in $(seq {bound}); do [ -e /node/stop ] && break; dd if=/dev/zero bs=1M count=10; done
+        touch /node/done; while sleep 1; do echo alive; done
+    """
     solo.start(mounting("p", {"node": {"hostPath": {"path": str(tmp_path)}}}, script))
     [logs] = node.agent.glob(f"log/pods/{solo.namespace}_*/main")
-    eventually(is_written, timeout=300)
-    eventually(lambda: measure() <= 60)
-    print(f"{total} MiB of logs took at most {max(sizes)} MiB of disk")
-    assert max(sizes) < 3000
+    try:
+        eventually(is_decided, timeout=300)
+    finally:
+        (tmp_path / "stop").touch()
+    print(f"{total} MiB of logs or more took at most {max(sizes)} MiB of disk")
+    assert max(sizes) < bound
+    eventually(lambda: (tmp_path / "done").exists() and measure() <= 60)
     eventually(lambda: solo.logs("p", tailLines=1) == "alive\n")
 
 
@@ -90,6 +102,36 @@ def test_sockets_of_the_node_are_out_of_reach(node, solo):
     thief = container(volumeMounts=[{"name": "v", "mountPath": "/s", "subPath": "s"}])
     solo.pods.create(pod("p", thief, initContainers=[link], volumes=[{"name": "v", "emptyDir": {}}]))
     solo.pods.wait("p", lambda p: "not within volume" in container_status(p)["state"]["waiting"]["message"])
+
+
+def test_sockets_of_a_neighbour_are_out_of_reach(node, solo):
+    def ask(name, address):
+        return solo.exec(name, f"socat -u {address} - 2>&1", check=False)
+
+    images.load(node.agent, "socat:1", images.program("socat"))
+    tools = {"image": "socat:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+    volumes = [{"name": "v", "emptyDir": {}}]
+    serve = (
+        "for at in ABSTRACT-LISTEN:db UNIX-LISTEN:/v/db; do socat $at,fork SYSTEM:'echo secret' & done; wait"
+    )
+    uid = solo.start(pod("owner", container(serve, **tools), volumes=volumes))["metadata"]["uid"]
+    solo.start(pod("thief", container(**tools), volumes=volumes))
+    for address in ("ABSTRACT-CONNECT:db", "UNIX-CONNECT:/v/db"):
+        eventually(lambda: ask("owner", address) == "secret\n")
+    [on_node] = (node.agent / "pods" / uid).rglob("db")
+
+    assert "Connection refused" in ask("thief", "ABSTRACT-CONNECT:db")
+    for path in ("/v/db", on_node):
+        assert "No such file" in solo.exec("thief", f"! stat {path} 2>&1")
+    assert solo.exec("thief", "ls /proc/*/root/v/db; grep db$ /proc/*/net/unix", check=False) == ""
+
+    # A link to the socket, which the node would follow if it mounted the subPath blindly.
+    link = container(f"ln -s {on_node} /v/s", "link", **tools)
+    main = container(volumeMounts=[{"name": "v", "mountPath": "/s", "subPath": "s"}])
+    solo.pods.create(pod("linker", main, initContainers=[link], volumes=volumes))
+    solo.pods.wait(
+        "linker", lambda p: "not within volume" in container_status(p)["state"]["waiting"]["message"]
+    )
 
 
 def test_absurd_limits_do_not_stop_the_agent(solo):

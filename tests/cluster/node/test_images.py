@@ -4,10 +4,11 @@ import pytest
 
 from harness import container, images, lab, pod
 from harness.pods import container_status
+from harness.storage import wait_event
 
 
-@pytest.mark.parametrize("size", [100, 1 << 40])
-def test_layer_of_another_size_is_not_pulled(api, size):
+@pytest.mark.parametrize("size, error", [(100, "failed size validation"), (1 << 40, "unexpected EOF")])
+def test_layer_of_another_size_is_not_pulled(api, size, error):
     images.push(f"{api.namespace}:true", {"unique": api.namespace.encode() * 10_000})
     url = f"http://{images.REGISTRY}/v2/library/{api.namespace}/manifests"
     headers = dict.fromkeys(["Accept", "Content-Type"], f"{images.OCI}.manifest.v1+json")
@@ -16,4 +17,6 @@ def test_layer_of_another_size_is_not_pulled(api, size):
     images._call("PUT", f"{url}/false", json=manifest, headers=headers)
     api.pods.create(pod("liar", container(image=f"{api.namespace}:false"), nodeName=lab.WORKERS[0]))
     api.pods.wait("liar", lambda p: container_status(p)["state"]["waiting"]["reason"] == "ImagePullBackOff")
-    assert api.run(pod("neighbour", container("echo alive"), nodeName=lab.WORKERS[0])) == "alive\n"
+    wait_event(api, error)
+    honest = container("wc -c </unique", image=f"{api.namespace}:true")
+    assert int(api.run(pod("honest", honest, nodeName=lab.WORKERS[0]))) == len(api.namespace) * 10_000
