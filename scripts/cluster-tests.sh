@@ -43,7 +43,11 @@ down() {
 }
 
 run() {
-    local failed=0 empty=0
+    local failed=0 empty=0 extent=full argument
+    # Any argument that does more than shape the output may leave tests out.
+    for argument in "$@"; do
+        [[ $argument =~ ^(--(durations|tb|color).*|-r.*|-[qvsx]+|[0-9]+)$ ]] || extent=partial
+    done
     export KIJABI_RESULTS="$folder/.results-$$"
     : >"$KIJABI_RESULTS"
     # pytest exits with 5 if it selected no test, which may be so in one of the two passes.
@@ -53,7 +57,7 @@ run() {
     }
     pass -m 'not serial' -n "${KIJABI_JOBS:-6}" --dist loadfile "$@"
     pass -m serial "$@"
-    if [ -r "$listing" ]; then python3 -m harness.report "$KIJABI_RESULTS" "$listing" || failed=1; fi
+    if [ -r "$listing" ]; then python3 -m harness.report "$KIJABI_RESULTS" "$listing" "$extent" || failed=1; fi
     if grep -H -A2 'panicked at' "$folder"/*/data/kijabi.log; then failed=1; fi
     [ "$failed" -eq 0 ] && [ "$empty" -lt 2 ]
 }

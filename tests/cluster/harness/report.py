@@ -1,4 +1,4 @@
-"""Counts the conformance tests that passing tests cover: `report.py RESULTS CONFORMANCE_YAML`."""
+"""Counts the conformance tests that passing tests cover: `report.py RESULTS CONFORMANCE_YAML [full]`."""
 
 import collections
 import json
@@ -8,15 +8,20 @@ from pathlib import Path
 
 import yaml
 
+# A full run fails unless it covers every test of these groups.
+COMPLETE = ("[sig-node]", "[sig-network]", "[sig-storage]")
+
 
 def _plain(name):
     return " ".join(re.sub(r"\[[^]]*\]", " ", name).split())
 
 
-def main(results, listing):
-    codenames = {test["codename"]: _plain(test["codename"]) for test in yaml.safe_load(listing.read_text())}
-    passed, unknown = {}, set()
-    for result in map(json.loads, results.read_text().splitlines()):
+def main(results, listing, extent="partial"):
+    codenames = {
+        test["codename"]: _plain(test["codename"]) for test in yaml.safe_load(Path(listing).read_text())
+    }
+    passed, errors = {}, set()
+    for result in map(json.loads, Path(results).read_text().splitlines()):
         for name in result["names"]:
             part = _plain(name)
             candidates = (
@@ -27,18 +32,20 @@ def main(results, listing):
             if len(found) == 1:
                 passed[found[0]] = passed.get(found[0], True) and result["passed"]
             else:
-                unknown.add(f"{name!r} names {len(found)} conformance tests, not one")
+                errors.add(f"{name!r} names {len(found)} conformance tests, not one")
     groups = collections.defaultdict(list)
     for code in codenames:
         groups[code.split()[0]].append(code)
     for group, codes in groups.items():
         missing = [code for code in codes if not passed.get(code)]
         print(f"{group} {len(codes) - len(missing)} of {len(codes)}")
-        if len(missing) < len(codes) / 4:
+        if missing and extent == "full" and group in COMPLETE:
+            errors.update(f"no passing test covers {code}" for code in missing)
+        elif len(missing) < len(codes) / 4:
             print(*(f"    not shown: {codenames[code]}\n" for code in missing), sep="", end="")
     print(f"conformance tests covered by a passing test: {sum(passed.values())} of {len(codenames)}")
-    return "\n".join(sorted(unknown)) or None
+    return "\n".join(sorted(errors)) or None
 
 
 if __name__ == "__main__":
-    sys.exit(main(*map(Path, sys.argv[1:])))
+    sys.exit(main(*sys.argv[1:]))
