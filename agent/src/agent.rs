@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kijabi_base::tasks::{self, Shutdown};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::api::Kube;
 use crate::balancers::Balancers;
@@ -28,7 +28,7 @@ use crate::node::settings::Settings;
 use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
 use crate::policies::Isolation;
-use crate::proxy::Proxy;
+use crate::proxy::{DnsServer, Proxy};
 use crate::routes::Routes;
 use crate::runtime::cri::Cri;
 use crate::runtime::{Runtime, Version};
@@ -88,18 +88,21 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     // The node's heartbeat does not wait for the network: it says what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
-    let own_pods = pod_network(&config, &paths, node, address, &shutdown).await?;
+    let (standbys, dns_standbys) = watch::channel(Vec::new());
+    let own_pods = pod_network(&config, &paths, node, address, standbys, &shutdown).await?;
     guard_network(&config, &paths, &shared, &directory, &shutdown);
-    let proxy = proxy(&config, paths, &directory, address, own_pods, &shutdown)?;
+    let dns = dns_server(&config, &paths, address, own_pods, &directory, &shutdown);
+    let proxy = proxy(&config, paths, &directory, own_pods, dns, dns_standbys)?;
     directory.follow(&config.client, &shutdown);
     let (ready, services_are_there) = oneshot::channel();
-    tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
+    let proxy = tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
     // A program that starts asks the API at once; one that has to wait for it gives up.
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
     let _ = node_ready.send(());
     // A node whose pod dispatcher has failed must not go on reporting itself as ready.
     pods.await.map_err(|error| Error::Config(format!("the pod dispatcher failed: {error}")))?;
     let _ = heart.await;
+    let _ = proxy.await;
     Ok(())
 }
 
@@ -179,6 +182,7 @@ async fn pod_network(
     paths: &Paths,
     node: Node,
     address: IpAddr,
+    dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
     shutdown: &Shutdown,
 ) -> Result<Option<network::Cidr>, Error> {
     if !config.owns_network() {
@@ -188,34 +192,29 @@ async fn pod_network(
     if let (Some(pods), IpAddr::V4(address)) = (pods, address)
         && !address.is_loopback()
     {
-        let routes =
-            Routes { node: config.node_name.clone(), address, pods, device: paths.tunnel() };
+        let (node, device) = (config.node_name.clone(), paths.tunnel());
+        let routes = Routes { node, address, pods, device, dns_standbys };
         tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
     }
     Ok(pods)
 }
 
-/// Starts the DNS server and returns the service proxy that leads to it.
 fn proxy(
     config: &Config,
     paths: Paths,
     directory: &Directory,
-    address: IpAddr,
     own: Option<network::Cidr>,
-    shutdown: &Shutdown,
+    dns: Option<DnsServer>,
+    dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
 ) -> Result<Proxy, Error> {
-    let dns_address = match address {
-        IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
-        _ => None,
-    };
     Ok(Proxy {
         node: config.node_name.clone(),
         client: config.client.clone(),
         directory: directory.clone(),
         cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
-        names: names(config, &paths, dns_address, directory, shutdown),
         health_port: config.proxy_health_port,
-        dns_address,
+        dns,
+        dns_standbys,
         own,
         paths,
     })
@@ -241,15 +240,20 @@ fn dns_service(config: &Config) -> Option<Ipv4Addr> {
     config.cluster_dns.iter().find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })
 }
 
-/// Starts the server for the cluster's names: the service address at which it is known, and its port.
-fn names(
+/// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
+fn dns_server(
     config: &Config,
     paths: &Paths,
-    address: Option<Ipv4Addr>,
+    node_ip: IpAddr,
+    own: Option<network::Cidr>,
     directory: &Directory,
     shutdown: &Shutdown,
-) -> Option<(Ipv4Addr, u16)> {
+) -> Option<DnsServer> {
     let service = dns_service(config)?;
+    let address = match node_ip {
+        IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
+        _ => None,
+    };
     match Sockets::open(&paths.id, address) {
         Ok(sockets) => {
             let port = sockets.port;
@@ -260,7 +264,7 @@ fn names(
                 directory.clone(),
                 shutdown,
             );
-            Some((service, port))
+            Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network) })
         }
         Err(error) => {
             tracing::error!(%error, "this node does not answer for the cluster's names");

@@ -1,7 +1,7 @@
 //! The cluster's DNS: each agent answers its own node's pods, at the address of the service `kube-dns`.
 //!
 //! Owns: the sockets, and who gets which part of an answer. No pod has to run for names to work, and
-//! none whose death stops them. Who runs another server behind that service is asked instead of us:
+//! other nodes answer while this agent does not (`proxy/dns.rs`). Who runs another server behind that service is asked instead of us:
 //! the proxy leads here only while the service has no endpoints. A newcomer's trap: nothing here may
 //! wait for a single client; what is not known at once is answered by a task of its own, and there is
 //! a bound for those.
@@ -56,6 +56,10 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const ALIASES_MAX: usize = 8;
 /// Ports that are tried first, below those that the kernel gives to clients.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
+/// How often the server shows the kernel that it can answer.
+pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+/// The port at which a node takes other nodes' queries. It exists in the proxy's rules only.
+pub(crate) const STANDBY_PORT: u16 = 10_253;
 
 /// The sockets of the server.
 #[derive(Debug)]
@@ -139,8 +143,12 @@ impl Sockets {
         };
         let waiting = Quota::new(DNS_WAITING_MAX);
         let server = Arc::new(Server { zone, upstream, waiting });
-        for socket in self.udp {
-            let serving = server.clone().serve_udp(Arc::new(socket), shutdown.clone());
+        for (index, socket) in self.udp.into_iter().map(Arc::new).enumerate() {
+            if index == 0 {
+                let beating = server.clone().send_heartbeats(socket.clone(), self.port);
+                tasks::spawn_until("dns-heartbeat", shutdown.clone(), beating);
+            }
+            let serving = server.clone().serve_udp(socket, shutdown.clone());
             tasks::spawn_until("dns-udp", shutdown.clone(), serving);
         }
         let serving = server.serve_tcp(self.tcp, shutdown.clone());
@@ -151,6 +159,17 @@ impl Sockets {
 // === impl Server ===
 
 impl Server {
+    /// Sends an empty datagram from the server's port to itself, once it knows the cluster's names.
+    async fn send_heartbeats(self: Arc<Self>, socket: Arc<UdpSocket>, port: u16) {
+        loop {
+            if self.zone.is_ready() {
+                // If it is lost, other nodes answer for a while.
+                let _ = socket.send_to(&[], (Ipv4Addr::LOCALHOST, port)).await;
+            }
+            tokio::time::sleep(HEARTBEAT_EVERY).await;
+        }
+    }
+
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>, shutdown: Shutdown) {
         let mut buffer = [0; QUESTION_BYTES];
         loop {

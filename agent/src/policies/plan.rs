@@ -17,6 +17,7 @@ use kube::core::{Selector, SelectorExt as _};
 
 use super::seen::{Member, protocol};
 use crate::containerd::network::Cidr;
+use crate::dns::STANDBY_PORT;
 use crate::image::hex_sha256;
 
 /// Which way a connection goes, seen from the pod that a policy is about.
@@ -207,12 +208,16 @@ impl Writer<'_> {
         if !rule.peers.is_empty() && !rule.peers.iter().any(is_server) {
             return Vec::new();
         }
-        let query = format!("ct original ip daddr {service} fib daddr type local");
         let is_open = |over: &&str| {
             rule.ports.is_empty() || rule.ports.iter().any(|it| is_dns_port(it, over))
         };
         let open = ["udp", "tcp"].into_iter().filter(is_open);
-        open.map(|over| format!("meta l4proto {over} {query} accept")).collect()
+        // This node's agent, or another's in its place.
+        let agents = ["fib daddr type local".to_owned(), format!("th dport {STANDBY_PORT}")];
+        let accept = |over: &str, agent: &String| {
+            format!("meta l4proto {over} ct original ip daddr {service} {agent} accept")
+        };
+        open.flat_map(|over| agents.iter().map(move |agent| accept(over, agent))).collect()
     }
 
     /// The rules that accept what goes to these ports.

@@ -169,7 +169,8 @@ fn rules_written_for_coredns_open_the_built_in_dns() {
         world.dns = Some([10, 96, 0, 10].into());
         let chain = chain(&plan(&world), "from-pods", 2);
         let for_dns = chain.iter().filter(|it| it.contains("ct original ip daddr 10.96.0.10"));
-        let protocols: Vec<_> = for_dns.filter_map(|it| it.split(' ').nth(2)).collect();
+        let mut protocols: Vec<_> = for_dns.filter_map(|it| it.split(' ').nth(2)).collect();
+        protocols.dedup();
         assert_eq!(protocols.join(" "), expected, "{rule}");
     }
 }

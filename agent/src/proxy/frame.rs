@@ -1,8 +1,8 @@
 //! The chains that the kernel calls: the part of the table that does not depend on services. Pure.
 
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
 
+use super::dns::DnsServer;
 use crate::containerd::network::Cidr;
 
 /// What of the table does not depend on services.
@@ -19,11 +19,7 @@ pub(super) struct Frame {
     /// Whether packets between pods of this node pass the kernel's tables, which then translate the
     /// answers back.
     pub(super) bridge_is_filtered: bool,
-    /// The service address of the cluster's names, and the port where this agent answers for it.
-    pub(super) names: Option<(Ipv4Addr, u16)>,
-    /// Where DNS queries are sent. `None` is the address of the interface they arrive at, which some
-    /// CNI plugins leave without one.
-    pub(super) dns_address: Option<Ipv4Addr>,
+    pub(super) dns: Option<DnsServer>,
 }
 
 // === impl Frame ===
@@ -33,6 +29,9 @@ impl Frame {
     pub(super) fn chains(&self, text: &mut String) {
         let Self { bridge, tunnel, .. } = self;
         let port = "meta l4proto . th dport";
+        if let Some(dns) = &self.dns {
+            dns.declare(text);
+        }
         // What a flooding pod sends is not translated: the reset would come from the wrong address.
         let _ = write!(
             text,
@@ -65,16 +64,15 @@ impl Frame {
                ip daddr @announced goto refuse\n\
                fib daddr type local jump close-node-ports\n\
              }}\n",
-            self.dns_rule()
+            if self.dns.is_some() { "jump to-dns\n" } else { "" }
         );
         for hook in ["input", "forward", "output"] {
             let _ = write!(
                 text,
                 "chain filter-{hook} {{\n\
-                   type filter hook {hook} priority 0; policy accept;\n{}\
+                   type filter hook {hook} priority 0; policy accept;\n\
                    ct state new jump no-endpoints\n\
-                 }}\n",
-                self.guard_of_names(hook)
+                 }}\n"
             );
         }
         // Loopback addresses may be routed here (see `kernel.rs`), but not from elsewhere. The number
@@ -92,30 +90,6 @@ impl Frame {
              }}\n",
             self.masquerade()
         );
-    }
-
-    fn dns_rule(&self) -> String {
-        let Some((service, own)) = self.names else { return String::new() };
-        let target = self
-            .dns_address
-            .map_or_else(|| "redirect to ".to_owned(), |ip| format!("dnat to {ip}"));
-        ["udp", "tcp"]
-            .map(|protocol| format!("ip daddr {service} {protocol} dport 53 {target}:{own}\n"))
-            .concat()
-    }
-
-    /// The agent's server for names answers to its service address only. While no agent runs, clients
-    /// are not told so: they ask again a little later, and it is back.
-    fn guard_of_names(&self, hook: &str) -> String {
-        match (self.names, hook) {
-            (Some((service, own)), "input") => format!(
-                "th dport {own} meta l4proto {{ tcp, udp }} ct direction original ct original ip daddr != {service} drop\n"
-            ),
-            (Some((service, _)), "output") => format!(
-                "icmp type destination-unreachable ct state related ct original ip daddr {service} drop\n"
-            ),
-            _ => String::new(),
-        }
     }
 
     /// Connections whose answers would not come back this way without it.

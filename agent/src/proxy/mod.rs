@@ -11,6 +11,7 @@
 //! plan.rs        PURE: a service → its pools of endpoints, and the addresses that lead to them
 //! sets.rs        PURE: the maps from an address to a pool
 //! pools.rs       PURE: the maps from a pool to an endpoint; session affinity
+//! dns.rs         PURE: the way to the cluster DNS, and to other nodes while this one does not answer
 //! frame.rs       PURE: the chains that the kernel calls
 //! table.rs       PURE: all services → one transaction for `nft`
 //! conntrack.rs   flows of UDP that lead to endpoints which are gone
@@ -20,6 +21,7 @@
 // Differs from Kubernetes: the proxy is a part of the node agent, and knows IPv4 only.
 
 mod conntrack;
+mod dns;
 mod endpoints;
 mod flood;
 mod frame;
@@ -42,8 +44,9 @@ use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
 use kijabi_client::cache::{Cache, spawn_watch};
 use kube::runtime::watcher;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
+pub(crate) use self::dns::DnsServer;
 use self::endpoints::Place;
 use self::frame::Frame;
 use self::health::Servers;
@@ -72,10 +75,9 @@ pub(crate) struct Proxy {
     /// All pods' range, and that of this node's.
     pub(crate) cluster: Option<Cidr>,
     pub(crate) own: Option<Cidr>,
-    /// The service address of the cluster's names, and the port where this agent answers for it.
-    pub(crate) names: Option<(Ipv4Addr, u16)>,
-    /// The node IP, if pods reach the DNS server there instead of at the pod bridge.
-    pub(crate) dns_address: Option<Ipv4Addr>,
+    pub(crate) dns: Option<DnsServer>,
+    /// Other nodes that answer DNS queries while this agent does not.
+    pub(crate) dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
     /// The port of `/healthz` and `/livez`.
     pub(crate) health_port: Option<u16>,
 }
@@ -94,15 +96,23 @@ struct State {
 impl Proxy {
     /// Keeps the table until the shutdown. It stays then: containers go on. `ready` is told once the
     /// table is there.
-    pub(crate) async fn run(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
-        let changes = self.directory.changes();
-        let nodes = self.watch_node(changes.clone(), &shutdown);
+    pub(crate) async fn run(mut self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
         tokio::select! {
-            () = shutdown.wait() => return,
-            () = self.directory.wait_synced() => {}
+            () = shutdown.wait() => {}
+            () = self.keep_table(ready, &shutdown) => {}
         }
-        let all = || self.directory.services.all().into_iter().map(|service| Key::of(&*service));
-        changes.add(all());
+        if self.dns.is_some()
+            && let Err(error) = nft(&dns::handover(&table_name(&self.paths))).await
+        {
+            tracing::debug!(%error, "cannot hand DNS queries over to other nodes");
+        }
+    }
+
+    async fn keep_table(&mut self, ready: oneshot::Sender<()>, shutdown: &Shutdown) {
+        let changes = self.directory.changes();
+        let nodes = self.watch_node(changes.clone(), shutdown);
+        self.directory.wait_synced().await;
+        changes.add(self.all_services());
         let mut state = self.initial_state().await;
         if let Some(pods) = state.frame.cluster {
             let limiting = flood::run(state.frame.table.clone(), pods);
@@ -115,21 +125,15 @@ impl Proxy {
         let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
         let mut next_look = clock::now() + LOOK_EVERY;
         loop {
-            let (began, mut change) = (clock::now(), TableDiff::default());
+            let began = clock::now();
             let (zone, is_draining) = zone_and_draining(nodes.all().first().map(AsRef::as_ref));
             if zone != state.around.place.zone {
                 state.around.place.zone = zone;
-                changes.add(all());
+                changes.add(self.all_services());
             }
             servers.health.lock().is_draining = is_draining;
             servers.health.lock().sync_started();
-            for key in changes.take() {
-                let service = self.directory.services.get(&key);
-                let slices = self.directory.slices_of(&key);
-                let slices = slices.iter().map(AsRef::as_ref);
-                let rules = service.map(|it| plan::rules(&it, slices, &state.around));
-                state.table.set(&key, rules.unwrap_or_default(), &mut change);
-            }
+            let change = self.plan(changes.take(), &mut state);
             let health =
                 change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
             let due = match state.write(change).await {
@@ -153,7 +157,6 @@ impl Proxy {
             };
             servers.update(health).await;
             tokio::select! {
-                () = shutdown.wait() => return,
                 () = tokio::time::sleep_until(due) => {
                     if clock::now() >= next_look {
                         next_look = clock::now() + LOOK_EVERY;
@@ -161,8 +164,31 @@ impl Proxy {
                     }
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
+                Ok(()) = self.dns_standbys.changed() => {}
             }
         }
+    }
+
+    fn all_services(&self) -> Vec<Key> {
+        self.directory.services.all().iter().map(|service| Key::of(&**service)).collect()
+    }
+
+    /// Brings the table up to date with these services and the DNS standbys.
+    fn plan(&self, changed: impl IntoIterator<Item = Key>, state: &mut State) -> TableDiff {
+        let mut change = TableDiff::default();
+        for key in changed {
+            let service = self.directory.services.get(&key);
+            let slices = self.directory.slices_of(&key);
+            let slices = slices.iter().map(AsRef::as_ref);
+            let rules = service.map(|it| plan::rules(&it, slices, &state.around));
+            state.table.set(&key, rules.unwrap_or_default(), &mut change);
+        }
+        if let Some(dns) = self.dns {
+            let rules = plan::dns_standbys(dns.service, &self.dns_standbys.borrow());
+            // No Service is without a namespace.
+            state.table.set(&Key::new("", "dns-standbys"), rules, &mut change);
+        }
+        change
     }
 
     async fn initial_state(&self) -> State {
@@ -183,8 +209,7 @@ impl Proxy {
             cluster: self.cluster.or(self.own),
             own: self.own,
             bridge_is_filtered: kernel::filter_bridges().await,
-            names: self.names,
-            dns_address: self.dns_address,
+            dns: self.dns,
         }
     }
 
@@ -234,8 +259,8 @@ impl State {
             change.flows
         };
         self.is_unknown = false;
-        if let Some((address, port)) = self.frame.names
-            && let Some(endpoints) = flows.get_mut(&(Some(address), 53))
+        if let Some(DnsServer { service, port, .. }) = self.frame.dns
+            && let Some(endpoints) = flows.get_mut(&(Some(service), 53))
             && endpoints.is_empty()
         {
             // The agent itself answers there, at whichever address of the node.

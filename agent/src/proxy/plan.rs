@@ -16,6 +16,7 @@ use super::endpoints::{Place, Targets, targets};
 use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
 use crate::containerd::network::Cidr;
+use crate::dns::STANDBY_PORT;
 
 /// What the table has for one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,6 +112,19 @@ pub(super) fn rules<'a>(
             let local = port.targets.local_ready.max(rules.health.map_or(0, |(_, local)| local));
             rules.health = health.filter(|it| *it > 0).map(|health| (health, local));
         }
+    }
+    rules
+}
+
+/// The rules that lead queries for the cluster DNS at `service` to these standbys; see `dns.rs`.
+pub(super) fn dns_standbys(service: Ipv4Addr, standbys: &[Ipv4Addr]) -> Rules {
+    let mut rules = Rules::default();
+    if !standbys.is_empty() {
+        let pool = PoolName { protocol: "udp", port: 53, scope: Scope::Cluster };
+        let endpoints = standbys.iter().map(|it| SocketAddrV4::new(*it, STANDBY_PORT)).collect();
+        rules.pools.insert(pool, PoolSpec { endpoints, affinity: None });
+        rules.elements.insert((Group::DnsStandbys, service.to_string()), Entry::Forward(pool));
+        rules.elements.insert((Group::DnsReplicated, service.to_string()), Entry::Member);
     }
     rules
 }

@@ -35,6 +35,10 @@ pub(super) enum Group {
     Hairpins,
     /// Endpoints outside the pod network.
     Outside,
+    /// The address of the cluster DNS, with the pool of other nodes that answer for this one.
+    DnsStandbys,
+    /// The same address, if there are such nodes.
+    DnsReplicated,
 }
 
 /// What a service has under one key of a group. `P` names a pool.
@@ -93,6 +97,8 @@ impl Group {
             Self::Announced => "announced",
             Self::Hairpins => "hairpins",
             Self::Outside => "outside",
+            Self::DnsStandbys => "dns-standbys",
+            Self::DnsReplicated => "dns-replicated",
         }
     }
 
@@ -153,7 +159,7 @@ impl Group {
     }
 }
 
-/// Declares all groups inside a table's block. `cluster` is the range of all pods.
+/// Declares the services' groups inside a table's block. `cluster` is the range of all pods.
 pub(super) fn declare(cluster: Option<Cidr>, text: &mut String) {
     let (kind, key) = (format!("ipv4_addr . {PORT_TYPE}"), format!("ip daddr . {PORT}"));
     // Pods and the node itself are no clients whose address could be lost.

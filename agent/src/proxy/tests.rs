@@ -7,9 +7,11 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::Key;
 use serde_json::{Value, json};
 
+use super::DnsServer;
+use super::dns::handover;
 use super::endpoints::Place;
 use super::frame::Frame;
-use super::plan::{Around, Rules, rules};
+use super::plan::{Around, Rules, dns_standbys, rules};
 use super::table::{Table, TableDiff};
 use crate::nft::ruleset_after;
 
@@ -53,8 +55,12 @@ fn frame() -> Frame {
         cluster: Some("172.16.0.0/16".parse().unwrap()),
         own: Some("172.16.0.0/24".parse().unwrap()),
         bridge_is_filtered: true,
-        names: Some(([10, 96, 0, 10].into(), 5353)),
-        dns_address: None,
+        dns: Some(DnsServer {
+            service: [10, 96, 0, 10].into(),
+            port: 5353,
+            address: None,
+            standby: Some([172, 16, 0, 0].into()),
+        }),
     }
 }
 
@@ -237,13 +243,17 @@ fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
     };
     let many: Vec<(u8, &str)> = (1..=40).map(|last| (last, "there")).collect();
     let mut table = Table::default();
-    let empty = ruleset_after(&[table.whole(&frame())]);
+    // Without the element that expires by itself.
+    let at_rest =
+        |transactions: &[String]| ruleset_after(&[transactions, &[handover("t")]].concat());
+    let empty = at_rest(&[table.whole(&frame())]);
     let other = |endpoints| named("other", "10.96.0.8", endpoints);
     change(&mut table, vec![sticky(60, &[(2, "here"), (3, "there")]), other(&many)]);
     let mut transactions = vec![table.whole(&frame()), table.whole(&frame())];
+    let standbys = dns_standbys([10, 96, 0, 10].into(), &[[172, 16, 1, 0].into()]);
     for step in [
         vec![sticky(61, &[(3, "there")]), named("new", "10.96.0.9", &[(5, "here")])],
-        vec![gone("web"), other(&[])],
+        vec![gone("web"), other(&[]), (Key::new("a", "dns"), standbys)],
         vec![sticky(62, &[(2, "here")]), gone("new"), other(&many[7..9])],
     ] {
         transactions.push(apply(&mut table, step));
@@ -252,8 +262,8 @@ fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
     assert!(listed.contains("offset 62 @timeouts") && !listed.contains("offset 61"), "{listed}");
     // An administrator may save the listing and load it again.
     assert!(ruleset_after(&[listed]).contains("a/web"));
-    transactions.push(apply(&mut table, vec![gone("web"), gone("other")]));
-    assert_eq!(ruleset_after(&transactions), empty);
+    transactions.push(apply(&mut table, vec![gone("web"), gone("other"), gone("dns")]));
+    assert_eq!(at_rest(&transactions), empty);
 }
 
 #[test]

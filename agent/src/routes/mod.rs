@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 use kijabi_base::tasks::Shutdown;
 use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use self::plan::{Peer, Way};
 use crate::Error;
@@ -38,6 +39,8 @@ pub(crate) struct Routes {
     /// The pods of this node.
     pub(crate) pods: Cidr,
     pub(crate) device: String,
+    /// Is told which other nodes can answer DNS queries in place of this one.
+    pub(crate) dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
 }
 
 // === impl Routes ===
@@ -77,6 +80,11 @@ impl Routes {
                 Some(Ok(())) => {}
             }
             let state = nodes.state();
+            let standbys =
+                plan::dns_standbys(&self.node, self.pods, state.iter().map(AsRef::as_ref));
+            if *self.dns_standbys.borrow() != standbys {
+                self.dns_standbys.send_replace(standbys);
+            }
             let wanted = plan::peers(&self.node, state.iter().map(AsRef::as_ref));
             if changed.is_some() && done.as_ref() == Some(&wanted) {
                 continue;

@@ -9,6 +9,11 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::containerd::network::Cidr;
 
+/// Nodes that answer DNS queries in place of one.
+const DNS_STANDBYS: usize = 2;
+const NOT_READY_TAINTS: [&str; 2] =
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+
 /// How packets reach another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
@@ -41,6 +46,22 @@ pub(super) fn peers<'a>(
         (!address.is_loopback()).then_some((pods.network, (pods, address)))
     });
     found.collect()
+}
+
+/// The first pod addresses of the nodes that answer DNS queries while this one's agent does not: the
+/// next ready ones by pod CIDR, so that each node stands by for as many as any other.
+pub(super) fn dns_standbys<'a>(
+    own_name: &str,
+    own: Cidr,
+    nodes: impl IntoIterator<Item = &'a Node>,
+) -> Vec<Ipv4Addr> {
+    let is_ready = |node: &&Node| {
+        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+        !taints.any(|it| NOT_READY_TAINTS.contains(&it.key.as_str()))
+    };
+    let ready = peers(own_name, nodes.into_iter().filter(is_ready));
+    let in_turn = ready.range(own.network..).chain(ready.range(..own.network));
+    in_turn.map(|(address, _)| *address).take(DNS_STANDBYS).collect()
 }
 
 /// The tunnel's hardware address at a node: it follows from the node's address, so that nobody has
@@ -98,6 +119,24 @@ mod tests {
         ];
         let found: Vec<_> = peers("m1", &nodes).into_values().collect();
         assert_eq!(found, [("172.16.1.0/24".parse().unwrap(), Ipv4Addr::new(192, 0, 2, 2))]);
+    }
+
+    #[test]
+    fn the_next_ready_nodes_stand_by_for_dns() {
+        let named = |n: u8| (format!("n{n}"), format!("172.16.{n}.0/24"));
+        let mut nodes: Vec<_> =
+            (0..5).map(named).map(|(name, pods)| node(&name, &pods, "192.0.2.1")).collect();
+        let lost = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]);
+        nodes[2].spec.as_mut().unwrap().taints = serde_json::from_value(lost).unwrap();
+        let of = |n: u8, nodes: &[Node]| -> Vec<u8> {
+            let (name, pods) = named(n);
+            dns_standbys(&name, pods.parse().unwrap(), nodes)
+                .iter()
+                .map(|it| it.octets()[2])
+                .collect()
+        };
+        assert_eq!([0, 3, 4].map(|n| of(n, &nodes)), [[1, 3], [4, 0], [0, 1]]);
+        assert!(of(0, &nodes[..1]).is_empty());
     }
 
     #[test]

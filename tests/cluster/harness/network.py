@@ -7,11 +7,12 @@ import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
-from . import images
+from . import images, lab
 from .pods import container, pod
 from .wait import eventually
 
 HTTP, UDP = 8080, 8081
+ROUTER, NOWHERE = "192.168.1.1", "203.0.113.9"
 # The host name over HTTP and UDP, and the client's address at /cgi-bin/client.
 SERVE = f"""
 trap 'exit 0' TERM
@@ -95,3 +96,33 @@ def accepts(address, port):
     with socket.socket() as probe:
         probe.settimeout(1)
         return probe.connect_ex((address, port)) == 0
+
+
+def tunnels(node):
+    return lab.on(node, "ip route").count("dev kjt")
+
+
+@contextlib.contextmanager
+def routed(api):
+    """Puts a router that knows nothing of pods between the two workers."""
+    first, second = lab.WORKERS
+    routes = [
+        (first, f"{lab.ADDRESSES[second]} via {ROUTER}"),
+        (second, f"{lab.ADDRESSES[first]} via {ROUTER}"),
+        *((machine, f"unreachable {NOWHERE}") for machine in lab.ADDRESSES),
+    ]
+    lab.on("lan", "cd /proc/sys/net/ipv4; echo 0 | tee conf/*/send_redirects; echo 1 >ip_forward")
+    for machine, route in routes:
+        lab.on(machine, f"ip route add {route}")
+    # A new node makes the agents look at their routes. That it is unreachable must not stop them.
+    status = {"addresses": [{"type": "InternalIP", "address": NOWHERE}]}
+    api.nodes.create({"metadata": {"name": "unreachable"}, "status": status})
+    try:
+        eventually(lambda: tunnels(first) == tunnels(second) == 1)
+        yield
+    finally:
+        for machine, route in routes:
+            lab.on(machine, f"ip route delete {route}")
+        lab.on("lan", "sysctl -w net.ipv4.ip_forward=0")
+        api.nodes.delete("unreachable")
+        eventually(lambda: tunnels(first) == tunnels(second) == 0)

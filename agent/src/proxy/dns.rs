@@ -1,0 +1,84 @@
+//! The way to the cluster DNS: this node's agent, or other nodes' while it does not answer. Pure.
+//!
+//! The kernel decides alone, because the agent may have crashed or hang. Its DNS server sends itself a
+//! datagram every second, which renews the element of the set `dns-alive`. Without that element, queries
+//! go to a pool of standbys: the first address of other nodes' pod CIDRs, which is routed to those
+//! nodes and belongs to no pod.
+
+use std::fmt::Write as _;
+use std::net::Ipv4Addr;
+
+use crate::dns::{HEARTBEAT_EVERY, STANDBY_PORT};
+
+/// Heartbeats that may be missing before the standbys take over.
+const HEARTBEATS_MISSED_MAX: u32 = 3;
+
+/// Where this node's DNS server is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DnsServer {
+    /// The address of the Service `kube-dns`.
+    pub(crate) service: Ipv4Addr,
+    /// The port of its sockets.
+    pub(crate) port: u16,
+    /// Where queries are sent. `None` is the address of the interface they arrive at, which some CNI
+    /// plugins leave without one.
+    pub(crate) address: Option<Ipv4Addr>,
+    /// Where it takes other nodes' queries.
+    pub(crate) standby: Option<Ipv4Addr>,
+}
+
+// === impl DnsServer ===
+
+impl DnsServer {
+    /// Declares its sets and chains inside a table's block. The chain `to-dns` forwards queries.
+    pub(super) fn declare(&self, text: &mut String) {
+        let Self { service, port, .. } = self;
+        let timeout = (HEARTBEAT_EVERY * HEARTBEATS_MISSED_MAX).as_secs();
+        let target =
+            self.address.map_or_else(|| "redirect to ".to_owned(), |ip| format!("dnat to {ip}"));
+        let to = |port: u16| format!("meta l4proto {{ tcp, udp }} th dport {port}");
+        let (query, own, forward) = (to(53), to(*port), format!("{target}:{port}"));
+        // The service's address. `nft` could not read its own listing of a literal in this place.
+        let key = format!("ip daddr & 0.0.0.0 | {service}");
+        let (mut for_others, mut is_not_for_others) = (String::new(), String::new());
+        if let Some(standby) = self.standby {
+            for_others = format!("ip daddr {standby} {} {forward}\n", to(STANDBY_PORT));
+            is_not_for_others = format!("ct original ip daddr != {standby} ");
+        }
+        // The server answers at those addresses only. A query that finds its port closed ends the wait
+        // for heartbeats, and its client is told, so that it asks again at once. If nobody else can
+        // answer, it is better left waiting: the agent may be back by the next attempt.
+        let _ = write!(
+            text,
+            "set dns-alive {{\n\
+               type ipv4_addr; flags dynamic, timeout; timeout {timeout}s; elements = {{ {service} }}\n\
+             }}\n\
+             map dns-standbys {{ type ipv4_addr : classid; }}\n\
+             set dns-replicated {{ type ipv4_addr; }}\n\
+             chain to-dns {{\n\
+               ip daddr != @dns-alive {query} meta priority set ip daddr map @dns-standbys goto balance\n\
+               ip daddr {service} {query} {forward}\n\
+               {for_others}\
+             }}\n\
+             chain dns-input {{\n\
+               type filter hook input priority 0; policy accept;\n\
+               {own} ct direction original ct original ip daddr != {service} {is_not_for_others}drop\n\
+             }}\n\
+             chain dns-output {{\n\
+               type filter hook output priority 0; policy accept;\n\
+               udp dport {port} udp sport {port} oifname \"lo\" update @dns-alive {{ {key} }}\n\
+               icmp type destination-unreachable ct state related ct original ip daddr {service} \
+                 ct status dnat jump dns-closed\n\
+             }}\n\
+             chain dns-closed {{\n\
+               delete @dns-alive {{ {key} }}\n\
+               ct original ip daddr != @dns-replicated drop\n\
+             }}\n"
+        );
+    }
+}
+
+/// The transaction by which an agent that stops hands over to the standbys.
+pub(super) fn handover(table: &str) -> String {
+    format!("flush set ip {table} dns-alive\n")
+}
