@@ -1,7 +1,7 @@
 # Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing from Debian.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
-.PHONY: up down lab dist test prove lint bench microbench
+.PHONY: up down lab dist test test-vm prove lint bench microbench
 .DEFAULT_GOAL := up
 
 # Where `make up` keeps its cluster.
@@ -21,6 +21,11 @@ dist: ## a static program as .deb, .tar.gz and container image, in dist/
 
 test: ## install what is missing, run all tests
 	@scripts/test.sh
+
+test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SCTP), in an emulated machine
+	@scripts/install.sh build
+	@source scripts/env.sh && cargo build --profile quick --locked -p kijabi && \
+		KIJABI_BINARY="$$CARGO_TARGET_DIR/quick/kijabi" scripts/vm-tests.sh
 
 prove: ## three members under load and faults, 30 seeds: about a quarter of an hour
 	@scripts/prove.sh

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import subprocess
 import tempfile
 from pathlib import Path
@@ -28,6 +29,22 @@ def kubelet_directory(machine):
 
 def agent_pid(machine):
     return run("pgrep", "--oldest", "--full", f"kijabi .*run .*{data(machine)}").strip()
+
+
+@contextlib.contextmanager
+def agent_down(machine, how):
+    """Stops, kills or pauses a machine's kijabi process with the signal `how`. Its containers keep running."""
+    pid = int(agent_pid(machine))
+    os.kill(pid, how)
+    try:
+        if how != signal.SIGSTOP:
+            eventually(lambda: not Path(f"/proc/{pid}/exe").exists())
+        yield
+    finally:
+        if how == signal.SIGSTOP:
+            os.kill(pid, signal.SIGCONT)
+        else:
+            control("start", machine)
 
 
 def run(*command):

@@ -76,6 +76,11 @@ def expect(api, client, target, *wanted, count=1):
     eventually(check, f"{target} from {client}")
 
 
+def wait_for_dns(node):
+    """Waits until a node's own agent gets its DNS queries."""
+    eventually(lambda: "elements" in lab.on(node, "nft list ruleset | sed -n '/set dns-alive/,/}/p'"))
+
+
 def udp_reply(api, client, target, options=""):
     return api.exec(client, f"echo hello | socat -t1 - UDP4:{target}{options}", check=False).strip()
 

@@ -7,14 +7,17 @@ import contextlib
 import json
 import os
 import re
+import signal
+import socket
 import statistics
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import Api, Kubectl, container, eventually, lab, pod
 from harness.bulk import Connections
-from harness.network import accepts, endpoint_slice, expose, image, namespace_thread, start
+from harness.network import accepts, endpoint_slice, expose, image, namespace_thread, start, wait_for_dns
 
 SERVICES = int(os.environ.get("SERVICES", 10_000))
 MIXED = "MIXED" in os.environ
@@ -174,6 +177,33 @@ def dns_rate(api):
     return f"{float(re.search(r'per second: +([0-9.]+)', output)[1]):,.0f} answers/s"
 
 
+def dns_outage(how):
+    """The longest time without an answer around the signal `how` to the agent, for a query every 10 ms."""
+    name = b"".join(bytes([len(it)]) + it for it in b"kubernetes.default.svc.cluster.local.".split(b"."))
+    query = bytes.fromhex("000101000001000000000000") + name + bytes.fromhex("00010001")
+
+    def ask_for(seconds):
+        answered = [time.monotonic()]
+        while time.monotonic() < answered[0] + seconds:
+            with socket.socket(type=socket.SOCK_DGRAM) as client, contextlib.suppress(OSError):
+                client.settimeout(0.05)
+                client.connect(("10.96.0.10", 53))
+                client.send(query)
+                client.recv(512)
+                answered.append(time.monotonic())
+            time.sleep(0.01)
+        return max(b - a for a, b in zip(answered, [*answered[1:], time.monotonic()]))
+
+    with namespace_thread(CLIENT) as there, ThreadPoolExecutor(1) as background:
+        longest = background.submit(there, ask_for, 8)
+        time.sleep(0.5)
+        with lab.agent_down(CLIENT, how):
+            time.sleep(4)
+        seconds = longest.result()
+    wait_for_dns(CLIENT)
+    return f"{1000 * seconds:,.0f} ms"
+
+
 def main():
     api = Api(os.environ["KUBECONFIG"]).new_namespace()
     script = "iperf3 -s >/dev/null & exec redis-server --protected-mode no"
@@ -195,6 +225,8 @@ def main():
     api.endpointslices.create(endpoint_slice("probe", "probe", [ip], port=REDIS))
     print("| figure | value |\n|---|---|")
     report("`kubectl run` to Running", start_latency(api))
+    for how in (signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP):
+        report(f"without a DNS answer, agent down for 4 s by {how.name}", dns_outage(how))
     for count in (10, SERVICES):
         size, numbers = f"{count:,} Services", range(len(api.within(None).services.list()), count)
         report(f"{size}: creating all", f"{milliseconds(add_services, api, numbers) / 1000:.1f} s")

@@ -147,3 +147,14 @@ def test_source_ranges_of_any_length(api, backends):
         ]:
             api.services.patch("web", {"spec": {"loadBalancerSourceRanges": ranges}})
             eventually(lambda: is_served() == allowed, ranges)
+
+
+def test_the_proxys_numbers_do_not_reach_traffic_control(backends):
+    """The rules use a packet's priority between their lookups."""
+    web = backends()
+    web.add(1)
+    rule = f"ct original ip daddr {web.spec['clusterIP']} meta priority != none drop"
+    chain = f"chain c {{ type filter hook postrouting priority 200; {rule}; }}"
+    lab.run("nft", f"table ip priorities {{ {chain}; }}")
+    web.stack.callback(lab.run, "nft", "delete table ip priorities")
+    web.wait_for([0])

@@ -1,14 +1,12 @@
 """Names keep resolving on a node whose agent is down."""
 
 import contextlib
-import os
 import signal
-from pathlib import Path
 
 import pytest
 
 from harness import container, eventually, lab, pod, serial
-from harness.network import HTTP, expose, image, routed, start
+from harness.network import HTTP, expose, image, routed, start, wait_for_dns
 
 W1 = lab.WORKERS[0]
 # There is no exec without the agent, so the pod runs dig for whoever asks: /cgi-bin/dig?NAME,OPTION.
@@ -35,20 +33,11 @@ def dig(module_api):
 
 @contextlib.contextmanager
 def agent_down(api, how):
-    pid = int(lab.agent_pid(W1))
-    os.kill(pid, how)
-    try:
-        if how != signal.SIGSTOP:
-            eventually(lambda: not Path(f"/proc/{pid}/exe").exists())
+    with lab.agent_down(W1, how):
         yield
-    finally:
-        if how == signal.SIGSTOP:
-            os.kill(pid, signal.SIGCONT)
-        else:
-            lab.control("start", W1)
-        eventually(lambda: api.nodes.get(f"{W1}/proxy/configz"))
-        eventually(lambda: "10.96.0.10" in lab.on(W1, "nft list ruleset | sed -n '/set dns-alive/,/}/p'"))
-        api.nodes.wait_condition(W1, "Ready")
+    wait_for_dns(W1)
+    eventually(lambda: api.nodes.get(f"{W1}/proxy/configz"))
+    api.nodes.wait_condition(W1, "Ready")
 
 
 def new_name_resolves(api, dig, name):
