@@ -73,3 +73,12 @@ def test_volumes_and_claims(api):
     assert claims.create(request)["status"]["phase"] == volumes.create(volume)["status"]["phase"] == "Pending"
     for resource in (claims, volumes):
         resource.wait(f"{name}/status", lambda it: it["status"]["phase"] == "Bound")
+
+
+def test_json_patch_replaces_absent_annotations(api):
+    """The CSI snapshotter marks a new VolumeSnapshotContent this way."""
+    api.configmaps.create({"metadata": {"name": "content"}})
+    patch = [{"op": "replace", "path": "/metadata/annotations", "value": {"being-created": "yes"}}]
+    assert api.configmaps.patch("content", patch, "json")["metadata"]["annotations"] == {
+        "being-created": "yes"
+    }

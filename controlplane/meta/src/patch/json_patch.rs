@@ -117,7 +117,11 @@ fn run(object: &mut Value, operation: Operation, copied: &mut usize) -> Result<(
                 *object = value;
                 return Ok(());
             }
-            *find(object, &path).ok_or(ABSENT)? = value;
+            match parent(object, &path).ok_or(ABSENT)? {
+                // Against the RFC, Kubernetes adds a missing field. The CSI snapshotter relies on it.
+                (Value::Object(fields), last) => drop(fields.insert(last, value)),
+                (at, last) => *child(at, &last).ok_or(ABSENT)? = value,
+            }
             Ok(())
         }
         "move" => {

@@ -142,6 +142,7 @@ fn json_patches() {
             json!([{"op": "test", "path": "/data/m", "value": "1"}, {"op": "add", "path": "/data/j", "value": "2"}]),
             json!({"m": "1", "j": "2"}),
         ),
+        (json!([{"op": "replace", "path": "/data/n", "value": 2}]), json!({"m": "1", "n": 2})),
         (json!([{"op": "move", "from": "/data/m", "path": "/data/n"}]), json!({"n": "1"})),
         (
             json!([{"op": "copy", "from": "/list/-1", "path": "/data/l"}, {"op": "remove", "path": "/data/m"}]),
@@ -162,7 +163,8 @@ fn json_patches() {
     assert_eq!(patched(PatchFormat::Json, start.clone(), untrue).unwrap_err(), PatchError::Untrue);
     for patch in [
         json!([{"op": "remove", "path": "/data/none"}]),
-        json!([{"op": "replace", "path": "/data/none", "value": 1}]),
+        json!([{"op": "replace", "path": "/none/x", "value": 1}]),
+        json!([{"op": "replace", "path": "/list/9", "value": 1}]),
         json!([{"op": "add", "path": "/none/x", "value": 1}]),
         json!([{"op": "add", "path": "/list/9", "value": 1}]),
         json!([{"op": "fly", "path": "/data"}]),
