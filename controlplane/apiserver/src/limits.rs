@@ -36,8 +36,10 @@ pub const CACHE_WINDOW_AGE_MAX: Duration = COMPACTION_PERIOD;
 /// Revisions before the present one that a cache is filled with, so that the clients of a server that
 /// has just started go on with their watches.
 pub const CACHE_PAST_REVISIONS_MAX: i64 = 2_000;
-/// How often the store is asked, while a cache is filled, whether the past has all arrived.
+/// How often the store is asked at first, while a cache is filled, whether the past has all arrived.
 pub const CACHE_FILL_PROGRESS_PERIOD: Duration = Duration::from_millis(20);
+/// That period doubles with each request, up to this.
+pub const CACHE_FILL_PROGRESS_PERIOD_MAX: Duration = Duration::from_secs(4);
 /// How long a read waits until the cache has the version it needs.
 pub const CACHE_FRESH_WAIT: Duration = Duration::from_secs(3);
 /// How often the store is asked for progress while reads wait.

@@ -8,15 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kijabi_base::rng;
 use kijabi_base::tasks::Shutdown;
-use tokio::time::MissedTickBehavior;
+use kijabi_base::{clock, rng};
 
 use super::state::{Arrival, State};
 use super::{Entry, Progress, WatchCache, interest};
 use crate::limits::{
-    CACHE_FILL_PROGRESS_PERIOD, CACHE_IDLE_PROGRESS_PERIOD, CACHE_PAST_REVISIONS_MAX,
-    CACHE_PROGRESS_PERIOD, FEED_RETRY_MAX,
+    CACHE_FILL_PROGRESS_PERIOD, CACHE_FILL_PROGRESS_PERIOD_MAX, CACHE_IDLE_PROGRESS_PERIOD,
+    CACHE_PAST_REVISIONS_MAX, CACHE_PROGRESS_PERIOD, FEED_RETRY_MAX,
 };
 use crate::storage::{self, Feed, FeedItem, KeyEvent, Pages, Record, Revision, StoreError};
 
@@ -103,15 +102,20 @@ impl WatchCache {
             return Ok(state);
         }
         let mut feed = Feed::open(&self.client, &self.range, state.revision()).await?;
-        let mut asks = tokio::time::interval(CACHE_FILL_PROGRESS_PERIOD);
-        asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut ask_at, mut pause) = (clock::now(), CACHE_FILL_PROGRESS_PERIOD);
         while state.revision() < now {
             tokio::select! {
                 item = feed.next() => {
                     let item = item?;
                     state.apply(self.arrivals(&item), item.revision);
                 }
-                _ = asks.tick() => feed.request_progress(),
+                // Hundreds of caches fill at once. At a fixed rate, their requests would pile up at a
+                // slow store until it closed the connection that all requests share.
+                () = tokio::time::sleep_until(ask_at) => {
+                    feed.request_progress();
+                    ask_at = clock::now() + pause;
+                    pause = (pause * 2).min(CACHE_FILL_PROGRESS_PERIOD_MAX);
+                }
             }
         }
         Ok(state)
