@@ -53,7 +53,6 @@ use self::health::Servers;
 use self::plan::Around;
 use self::table::{Table, TableDiff};
 use crate::Error;
-use crate::command::command;
 use crate::containerd::Paths;
 use crate::containerd::network::Cidr;
 use crate::nft::nft;
@@ -292,7 +291,7 @@ fn table_name(paths: &Paths) -> String {
 }
 
 async fn is_there(table: &str) -> bool {
-    // Listing the tables would make nft load every rule.
-    let output = command("nft").args(["list", "chain", "ip", table, "refuse"]).output().await;
-    output.is_ok_and(|it| it.status.success())
+    // Changes nothing, and fails without the table. Any listing would make `nft` load all elements,
+    // which takes seconds with thousands of services.
+    nft(&format!("add chain ip {table} refuse\n")).await.is_ok()
 }
