@@ -24,8 +24,7 @@ test: ## install what is missing, run all tests
 
 test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SCTP), in an emulated machine
 	@scripts/install.sh build
-	@source scripts/env.sh && cargo build --profile quick --locked -p kijabi && \
-		KIJABI_BINARY="$$CARGO_TARGET_DIR/quick/kijabi" scripts/vm-tests.sh
+	@source scripts/env.sh && cargo build --release --locked -p kijabi && scripts/vm-tests.sh
 
 prove: ## three members under load and faults, 30 seeds: about a quarter of an hour
 	@scripts/prove.sh
