@@ -1,10 +1,10 @@
 //! The cluster's DNS: each agent answers its own node's pods, at the address of the service `kube-dns`.
 //!
 //! Owns: the sockets, and who gets which part of an answer. No pod has to run for names to work, and
-//! other nodes answer while this agent does not (`proxy/dns.rs`). Who runs another server behind that service is asked instead of us:
-//! the proxy leads here only while the service has no endpoints. A newcomer's trap: nothing here may
-//! wait for a single client; what is not known at once is answered by a task of its own, and there is
-//! a bound for those.
+//! other nodes answer while this agent does not (`proxy/dns.rs`). The proxy leads here only while the
+//! service has no endpoints, so a DNS server deployed behind it takes over. Nothing here may wait for a
+//! single client: what is not known at once is answered by a task of its own, and there is a bound for
+//! those.
 //!
 //! ```text
 //! message.rs     PURE: requests and replies
