@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use crate::api::Kube;
 use crate::balancers::Balancers;
 use crate::cgroups::Cgroups;
+use crate::components::{self, AGENT_LABEL};
 use crate::containerd::{self, Paths, network};
 use crate::devices::Devices;
 use crate::dns::Sockets;
@@ -93,6 +94,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     guard_network(&config, &paths, &shared, &directory, &shutdown);
     let dns = dns_server(&config, &paths, address, own_pods, &directory, &shutdown);
     let proxy = proxy(&config, paths, &directory, own_pods, dns, dns_standbys)?;
+    let addons = components::report(shared.clone(), proxy.control.clone(), dns.is_some());
+    tasks::spawn_until("addon-pods", shutdown.clone(), addons);
     directory.follow(&config.client, &shutdown);
     let (ready, services_are_there) = oneshot::channel();
     let proxy = tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
@@ -117,6 +120,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
         machine: Machine::read(&paths.data),
         features: runtime.features().await?,
         has_apparmor: apparmor.is_ok_and(|enabled| enabled.starts_with('Y')),
+        data_dir: paths.data.clone(),
         kubelet_dir: config.kubelet_dir.clone(),
         cgroups: Cgroups::discover("/sys/fs/cgroup".as_ref()),
         devices: Devices::load(paths.data.join("device-plugins")),
@@ -129,6 +133,8 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
 }
 
 fn facts(config: &Config, host: &Host, runtime: Version, server: Option<&Bound>) -> Facts {
+    let mut labels = config.labels.clone();
+    labels.insert(AGENT_LABEL.to_owned(), "true".to_owned());
     Facts {
         name: config.node_name.clone(),
         address: config.node_ip.unwrap_or_else(machine::own_address),
@@ -136,7 +142,7 @@ fn facts(config: &Config, host: &Host, runtime: Version, server: Option<&Bound>)
         pods_max: host.settings.max_pods.unwrap_or(PODS_MAX),
         runtime,
         port: server.map(|it| it.address().port()),
-        labels: config.labels.clone(),
+        labels,
         taints: config.taints.clone(),
         pod_cidr: config.pod_cidr.clone(),
     }
@@ -213,6 +219,7 @@ fn proxy(
         directory: directory.clone(),
         cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
         health_port: config.proxy_health_port,
+        control: Arc::default(),
         dns,
         dns_standbys,
         own,

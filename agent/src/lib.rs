@@ -9,6 +9,7 @@ pub mod api;
 mod balancers;
 mod cgroups;
 mod command;
+pub mod components;
 pub mod containerd;
 mod csi;
 mod devices;

@@ -3,7 +3,26 @@
 //! Owns: where log lines go and how they look. A newcomer's trap: standard output is for what a
 //! command is asked to print; log lines go to standard error.
 
+use std::io::{self, Write};
+use std::path::Path;
+
+use kijabi_agent::components::{DNS, Logs, PROXY};
+use parking_lot::Mutex;
+use tracing::Metadata;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
+
+/// The components that are shown as pods, and how the targets of their log lines begin.
+const COMPONENTS: [(&str, &[&str]); 6] = [
+    ("etcd", &["kijabi_server", "kijabi_machine", "kijabi_disk", "openraft"]),
+    ("kube-apiserver", &["kijabi_apiserver"]),
+    ("kube-controller-manager", &["kijabi_controllers"]),
+    ("kube-scheduler", &["kijabi_scheduler"]),
+    (PROXY, &["kijabi_agent::proxy"]),
+    (DNS, &["kijabi_agent::dns"]),
+];
+
+static COMPONENT_LOGS: Mutex<Option<Logs>> = Mutex::new(None);
 
 /// Starts logging. `filter` is a level or a tracing filter.
 pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
@@ -15,8 +34,58 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     let filter = if filter.contains('=') { filter.to_owned() } else { format!("{filter}{quiet}") };
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(filter)?)
-        .with_writer(std::io::stderr)
+        .with_writer(Output { component: None })
         .with_ansi(false)
         .init();
     Ok(())
+}
+
+/// From now on, copies the components' lines to where the agent of this folder serves them.
+pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
+    match Logs::begin(agent_folder, COMPONENTS.map(|(name, _)| name)) {
+        Ok(mut logs) => {
+            let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
+            for (name, _) in COMPONENTS {
+                let _ = logs
+                    .append(name, &format!("{name} is part of kijabi {version}, process {pid}"));
+            }
+            *COMPONENT_LOGS.lock() = Some(logs);
+        }
+        Err(error) => tracing::warn!(%error, "`kubectl logs` will not show the components' logs"),
+    }
+}
+
+/// Standard error, and the log of a component. Each write is one whole event.
+struct Output {
+    component: Option<&'static str>,
+}
+
+impl MakeWriter<'_> for Output {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self { component: None }
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        let is_own = |targets: &[&str]| targets.iter().any(|it| event.target().starts_with(it));
+        Self { component: COMPONENTS.iter().find(|(_, it)| is_own(it)).map(|(name, _)| *name) }
+    }
+}
+
+impl Write for Output {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let written = io::stderr().write_all(event);
+        if let Some(component) = self.component
+            && let Some(logs) = COMPONENT_LOGS.lock().as_mut()
+        {
+            // Standard error has the line, and a failure could only be logged.
+            let _ = logs.append(component, &String::from_utf8_lossy(event));
+        }
+        written.map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }

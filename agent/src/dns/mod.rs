@@ -15,7 +15,7 @@
 //! cache.rs       what they said
 //! ```
 //!
-// Differs from Kubernetes: no CoreDNS runs in pods, and there is no Corefile.
+// Differs from Kubernetes: the `coredns` pods only show this server, and there is no Corefile.
 
 mod cache;
 mod forwarders;

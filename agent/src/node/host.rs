@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::machine::{Machine, Pressure};
 use super::settings::Settings;
 use crate::cgroups::Cgroups;
+use crate::components::Addons;
 use crate::devices::Devices;
 use crate::quantity::binary;
 use crate::runtime::Features;
@@ -26,11 +27,14 @@ pub struct Host {
     pub(crate) machine: Machine,
     pub(crate) features: Features,
     pub(crate) has_apparmor: bool,
+    /// The agent's own folder.
+    pub(crate) data_dir: PathBuf,
     /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.
     pub(crate) kubelet_dir: PathBuf,
     pub(crate) cgroups: Cgroups,
     pub(crate) devices: Devices,
     pub(crate) mirrors: Mirrors,
+    pub(crate) addons: Addons,
     pub(crate) image_mounter: Mounter,
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.

@@ -20,6 +20,7 @@ use super::worker::{Update, Worker};
 use super::{Shared, resize, resources, status};
 use crate::api::PodChange;
 use crate::cgroups::Limits;
+use crate::components::is_addon;
 use crate::events::EventType;
 use crate::limits::RELIST_EVERY;
 use crate::runtime::{PodRecord, RuntimeError};
@@ -96,6 +97,7 @@ struct Dispatch {
 impl Dispatch {
     fn change(&mut self, change: PodChange) {
         self.shared.host.mirrors.observe(&change);
+        self.shared.host.addons.observe(&change);
         match change {
             PodChange::Applied(pod) => self.apply(*pod),
             PodChange::Deleted(pod) => {
@@ -134,6 +136,10 @@ impl Dispatch {
 
     fn apply(&mut self, pod: Pod) {
         let Some(uid) = pod.metadata.uid.clone().filter(|_| !is_mirror(&pod)) else { return };
+        if is_addon(&pod) {
+            // If its image was another before, that container has to go.
+            return self.gone(&uid, None);
+        }
         if self.workers.get(&uid).is_some_and(|it| !it.task.is_finished()) {
             return self.update(&uid, pod);
         }

@@ -44,7 +44,7 @@ use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
 use kijabi_client::cache::{Cache, spawn_watch};
 use kube::runtime::watcher;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 pub(crate) use self::dns::DnsServer;
 use self::endpoints::Place;
@@ -79,6 +79,16 @@ pub(crate) struct Proxy {
     pub(crate) dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
     /// The port of `/healthz` and `/livez`.
     pub(crate) health_port: Option<u16>,
+    pub(crate) control: Arc<Control>,
+}
+
+/// How the node's `kube-proxy` pod follows and restarts the proxy.
+#[derive(Default)]
+pub(crate) struct Control {
+    /// Whether the kernel accepted the last transaction.
+    pub(crate) is_synced: watch::Sender<bool>,
+    /// Has the whole table written anew.
+    pub(crate) resync: Notify,
 }
 
 /// What the kernel has been told.
@@ -135,7 +145,11 @@ impl Proxy {
             let change = self.plan(changes.take(), &mut state);
             let health =
                 change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
-            let due = match state.write(change).await {
+            let written = state.write(change).await;
+            self.control.is_synced.send_if_modified(|is_synced| {
+                std::mem::replace(is_synced, written.is_ok()) != written.is_ok()
+            });
+            let due = match written {
                 Ok(()) => {
                     servers.health.lock().sync_succeeded();
                     if let Some(ready) = ready.take() {
@@ -164,6 +178,7 @@ impl Proxy {
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
                 Ok(()) = self.dns_standbys.changed() => {}
+                () = self.control.resync.notified() => state.is_unknown = true,
             }
         }
     }
@@ -249,6 +264,7 @@ impl State {
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
         let mut flows = if self.is_unknown {
             nft(&self.table.whole(&self.frame)).await?;
+            tracing::info!(table = self.frame.table, "wrote the rules of all Services");
             self.table.flows()
         } else {
             let commands = self.table.commands(&self.frame.table, &change);

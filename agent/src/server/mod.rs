@@ -41,7 +41,7 @@ use crate::pod::Shared;
 use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
-use crate::{Error, ServerConfig, time};
+use crate::{Error, ServerConfig, components, time};
 
 /// Pieces of a log on their way to a client.
 const LOG_PIECES_MAX: usize = 64;
@@ -206,12 +206,8 @@ async fn container_logs(
         return text(StatusCode::NOT_IMPLEMENTED, "a simulated node has no logs");
     };
     let Some(known) = shared.known.find(namespace, pod) else {
-        if shared.host.mirrors.contains(namespace, pod) {
-            let message = format!(
-                "{container} runs inside the kijabi process: see `journalctl -u kijabi` on {}",
-                shared.node.name
-            );
-            return text(StatusCode::BAD_REQUEST, message);
+        if component_pod(shared, namespace, pod).is_some_and(|it| has_container(&it, container)) {
+            return component_log(shared, namespace, pod, container, options);
         }
         return text(StatusCode::NOT_FOUND, format!("pod \"{pod}_{namespace}\" does not exist"));
     };
@@ -236,7 +232,43 @@ async fn container_logs(
     };
     let folder = volumes.log_folder(namespace, pod, &uid);
     let path = folder.join(container).join(format!("{}.log", run.attempt));
-    stream_log(shared.clone(), path, options, uid, run.id.clone())
+    let (shared, id) = (shared.clone(), run.id.clone());
+    stream_log(path, options, move || {
+        let (shared, uid, id) = (shared.clone(), uid.clone(), id.clone());
+        async move {
+            let observed = shared.runtime.observe(&uid).await.unwrap_or_default();
+            !observed.containers.iter().any(|it| it.id == id && it.state == RunState::Running)
+        }
+    })
+}
+
+/// The pod of this name, if it has no worker and stands for a part of this process.
+fn component_pod(shared: &Shared, namespace: &str, pod: &str) -> Option<Arc<Pod>> {
+    let mirror = || shared.host.mirrors.find(namespace, pod).filter(|_| namespace == "kube-system");
+    shared.host.addons.find(namespace, pod).or_else(mirror)
+}
+
+fn component_log(
+    shared: &Arc<Shared>,
+    namespace: &str,
+    pod: &str,
+    component: &str,
+    options: LogOptions,
+) -> Response<Body> {
+    let previous = options.previous;
+    let path = components::log_path(&shared.host.data_dir, component, previous);
+    if !path.exists() {
+        let message = if previous {
+            format!("previous terminated container \"{component}\" in pod \"{pod}\" not found")
+        } else {
+            format!("{component} has no log of its own: see that of kijabi on {}", shared.node.name)
+        };
+        return text(StatusCode::BAD_REQUEST, message);
+    }
+    let (shared, namespace, pod) = (shared.clone(), namespace.to_owned(), pod.to_owned());
+    stream_log(path, options, move || {
+        std::future::ready(previous || component_pod(&shared, &namespace, &pod).is_none())
+    })
 }
 
 fn has_container(pod: &Pod, container: &str) -> bool {
@@ -262,23 +294,14 @@ fn pick_run<'a>(
     if waits { Some(newest) } else { runs.find(|it| it.state == RunState::Exited) }
 }
 
-fn stream_log(
-    shared: Arc<Shared>,
+/// `ended` says when a followed log will not grow any more.
+fn stream_log<E: Future<Output = bool> + Send>(
     path: std::path::PathBuf,
     options: LogOptions,
-    uid: String,
-    id: String,
+    ended: impl FnMut() -> E + Send + 'static,
 ) -> Response<Body> {
     let (sender, pieces) = mpsc::channel(LOG_PIECES_MAX);
     kijabi_base::tasks::spawn("log-reader", async move {
-        let ended = || {
-            let (shared, uid, id) = (shared.clone(), uid.clone(), id.clone());
-            async move {
-                let observed = shared.runtime.observe(&uid).await.unwrap_or_default();
-                let mut runs = observed.containers.iter();
-                !runs.any(|it| it.id == id && it.state == RunState::Running)
-            }
-        };
         if let Err(error) = logs::read(path.clone(), options, sender, ended).await {
             tracing::debug!(path = %path.display(), %error, "a log could not be read");
         }

@@ -100,6 +100,10 @@ async fn find(
     pod: &str,
 ) -> Result<(Arc<Pod>, Observed), Response<Body>> {
     let Some(known) = shared.known.find(namespace, pod) else {
+        if super::component_pod(shared, namespace, pod).is_some() {
+            let message = format!("{pod} has no container: it is part of the kijabi process");
+            return Err(text(StatusCode::BAD_REQUEST, message));
+        }
         return Err(text(StatusCode::NOT_FOUND, "pod does not exist"));
     };
     let uid = known.metadata.uid.clone().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Mirror pods: read-only copies in the API of this node's static pods and of the control plane
 //! components that share the agent's process. Deleting one only gets it created again.
 // Differs from Kubernetes: the mirror pods of control plane components have no container behind
-// them, so `kubectl logs`, `exec` and `top` have nothing to show.
+// them, so `kubectl exec` and `top` have nothing to show.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::{bind, is_static};
 use crate::api::{ApiError, PodChange};
+use crate::components::{self, Run};
 use crate::pod::status::is_ready;
 use crate::pod::{NodeContext, Shared};
 use crate::time;
@@ -49,12 +50,11 @@ impl Mirrors {
         }
     }
 
-    /// Whether the node has a mirror pod of this name.
-    pub(crate) fn contains(&self, namespace: &str, name: &str) -> bool {
-        let is_named = |it: &Arc<Pod>| {
+    pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+        let is_named = |it: &&Arc<Pod>| {
             it.metadata.namespace.as_deref() == Some(namespace) && it.name_any() == name
         };
-        self.0.lock().iter().flatten().any(is_named)
+        self.0.lock().iter().flatten().find(is_named).cloned()
     }
 }
 
@@ -145,9 +145,6 @@ impl Publisher {
 /// it is running for as long as this agent is.
 fn component(name: &str, node: &NodeContext) -> Pod {
     let (image, now) = (concat!("kijabi:", env!("CARGO_PKG_VERSION")), time::time(time::now()));
-    let conditions =
-        ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"]
-            .map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": now}));
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {
             "name": name, "namespace": "kube-system",
@@ -157,16 +154,8 @@ fn component(name: &str, node: &NodeContext) -> Pod {
             "hostNetwork": true, "priorityClassName": "system-node-critical",
             "containers": [{"name": name, "image": image}],
         },
-        "status": {
-            "phase": "Running", "startTime": now, "conditions": conditions,
-            "hostIP": node.ip, "hostIPs": [{"ip": node.ip}],
-            "podIP": node.ip, "podIPs": [{"ip": node.ip}],
-            "containerStatuses": [{
-                "name": name, "image": image, "imageID": "", "ready": true, "started": true,
-                "restartCount": 0, "state": {"running": {"startedAt": now}},
-            }],
-        },
     }))
     .expect("the literal above is a pod");
-    Pod { status: pod.status.clone(), ..bind(pod, &node.name) }
+    let run = Run { started_at: now.clone(), restarts: 0, is_ready: true };
+    Pod { status: Some(components::status(&pod, &run, node.ip, &now)), ..bind(pod, &node.name) }
 }

@@ -18,7 +18,9 @@ use super::cluster_backup::{Location, Variables};
 use super::preflight::{self, Plan};
 use super::sealed::CertificateKey;
 use super::settings::{Cluster, ControlPlane, Schedule, Settings};
-use super::{cluster_backup, discovery, encryption, flags, kubeadm, say, service, takeover};
+use super::{
+    addons, cluster_backup, discovery, encryption, flags, kubeadm, say, service, takeover,
+};
 use crate::{cli, component, up};
 
 const STORE_CLIENT_PORT: u16 = 2379;
@@ -46,6 +48,9 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
         cluster_backup::forget_old_machines(&client, &settings.node_name, saved).await?;
+    } else {
+        // A cluster that was restored or taken over keeps the add-ons that it had.
+        addons::create(&client).await?;
     }
     let port = settings.control_plane.as_ref().map(|plane| plane.bind_port);
     let server = SocketAddr::new(settings.node_ip, port.unwrap_or(machine.apiserver_bind_port));

@@ -4,6 +4,7 @@
 //! has one, so that what people know and what is written about it holds. `init` and `join` prepare
 //! the data folder and start `run`, which does the work and comes back after a reboot.
 
+mod addons;
 mod balancer;
 mod bootstrap_token;
 mod certs;

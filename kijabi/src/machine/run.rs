@@ -25,7 +25,7 @@ use super::identity::NodeIdentity;
 use super::servers::Servers;
 use super::settings::{ControlPlane, Settings};
 use super::{encryption, expiry, flags, holder, skew, stored};
-use crate::{cli, component, up};
+use crate::{cli, component, logging, up};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
@@ -43,6 +43,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     let lock = super::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .context("cannot write the pid file")?;
+    logging::copy_for_kubectl(&data.join(up::AGENT_FOLDER));
     // It stays while the roles start anew: clients wait in its queue.
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
     let ended = loop {

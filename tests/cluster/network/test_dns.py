@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import conformance, container, eventually, images, lab, pod, serial
+from harness import Kubectl, conformance, container, eventually, images, lab, pod, serial
 from harness.network import endpoint_slice, expose, image, namespace_thread, start
 
 CLUSTER_DNS = "10.96.0.10"
@@ -147,20 +147,26 @@ def test_one_client_cannot_take_all_connections(api):
 
 @contextlib.contextmanager
 def deployed_dns(api, server, **spec):
-    """Runs a Deployment of two DNS servers behind the Service `kube-dns`."""
+    """Gives the Deployment `coredns` two real DNS servers, and then its own template back."""
     system, labels = api.within("kube-system"), {"k8s-app": "kube-dns"}
     template = {
         "metadata": {"labels": labels},
         "spec": pod("dns", server, dnsPolicy="Default", **spec)["spec"],
     }
-    deployment = {"replicas": 2, "selector": {"matchLabels": labels}, "template": template}
-    system.deployments.create({"metadata": {"name": "coredns"}, "spec": deployment})
+
+    def roll_out(template):
+        system.deployments.patch(
+            "coredns", [{"op": "replace", "path": "/spec/template", "value": template}], "json"
+        )
+        Kubectl(system)("rollout status deployment coredns")
+        eventually(lambda: len(system.pods.list(labelSelector="k8s-app=kube-dns")) == 2)
+
+    built_in = system.deployments.get("coredns")["spec"]["template"]
     try:
-        system.deployments.wait_condition("coredns", "Available")
+        roll_out(template)
         yield
     finally:
-        system.deployments.delete("coredns")
-        eventually(lambda: not system.pods.list(labelSelector="k8s-app=kube-dns"))
+        roll_out(built_in)
 
 
 @serial

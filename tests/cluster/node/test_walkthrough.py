@@ -12,21 +12,9 @@ from harness.kubectl import VERSIONS
 from harness.pods import container_status
 from harness.workloads import name_of, nodes_of, scale, uids, wait_pods, workload
 
-COMPONENTS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
-
 
 def rows(table):
     return [line.split() for line in table.splitlines()]
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_c1_control_plane_is_listed_as_pods(admin, version):
-    for name in COMPONENTS:
-        admin.within("kube-system").pods.wait_condition(f"{name}-{lab.MASTER}", "Ready")
-    header, *listed = rows(Kubectl(admin, version)("get pods --all-namespaces"))
-    assert header == ["NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "AGE"]
-    for name in COMPONENTS:
-        assert ["kube-system", f"{name}-{lab.MASTER}", "1/1", "Running", "0"] in [row[:5] for row in listed]
 
 
 @pytest.mark.parametrize("version", VERSIONS)

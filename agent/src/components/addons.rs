@@ -1,0 +1,180 @@
+//! The status of this node's `kube-proxy` and `coredns` pods.
+//!
+//! Both are ready while the kernel has accepted the proxy's last change, because queries reach the DNS
+//! server through the proxy's rules. A new `kube-proxy` pod has the proxy write all of its rules anew,
+//! which is what that pod is restarted for.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt as _;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::{ADDON_IMAGE, DNS, PROXY, Run, status};
+use crate::api::{ApiError, PodChange};
+use crate::pod::Shared;
+use crate::pod::plan::has_ended;
+use crate::pod::status::is_ready;
+use crate::pod_spec::app_containers;
+use crate::proxy::Control;
+use crate::time;
+
+const NAMESPACE: &str = "kube-system";
+const RETRY_EVERY: Duration = Duration::from_secs(5);
+
+/// Whether the agent stands in for this pod's container. With any other image it is an ordinary pod.
+pub(crate) fn is_addon(pod: &Pod) -> bool {
+    let [container] = app_containers(pod) else { return false };
+    pod.metadata.namespace.as_deref() == Some(NAMESPACE)
+        && container.image.as_deref() == Some(ADDON_IMAGE)
+        && [PROXY, DNS].contains(&container.name.as_str())
+        && !crate::static_pods::is_mirror(pod)
+}
+
+/// This node's add-on pods as the pod watch shows them, by UID.
+#[derive(Default)]
+pub(crate) struct Addons(watch::Sender<BTreeMap<Option<String>, Arc<Pod>>>);
+
+impl Addons {
+    pub(crate) fn observe(&self, change: &PodChange) {
+        let entry = |pod: &Pod| (pod.uid(), Arc::new(pod.clone()));
+        self.0.send_if_modified(|pods| match change {
+            PodChange::Listed(all) => {
+                *pods = all.iter().filter(|it| is_addon(it)).map(entry).collect();
+                true
+            }
+            PodChange::Applied(pod) if is_addon(pod) => {
+                pods.extend([entry(pod)]);
+                true
+            }
+            PodChange::Applied(pod) | PodChange::Deleted(pod) => {
+                pods.remove(&pod.metadata.uid).is_some()
+            }
+        });
+    }
+
+    pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+        let pods = self.0.borrow();
+        pods.values().find(|it| namespace == NAMESPACE && it.name_any() == name).cloned()
+    }
+}
+
+/// Keeps the add-on pods' status up to date until dropped. `has_dns` says whether the DNS server runs.
+pub(crate) async fn report(shared: Arc<Shared>, proxy: Arc<Control>, has_dns: bool) {
+    let agent_started = time::time(time::now());
+    let (mut pods, mut synced) = (shared.host.addons.0.subscribe(), proxy.is_synced.subscribe());
+    let mut resynced_for = None;
+    loop {
+        let current: Vec<_> = pods.borrow_and_update().values().cloned().collect();
+        let is_synced = *synced.borrow_and_update();
+        let mut has_failed = false;
+        for pod in current {
+            let is_proxy = app_containers(&pod).iter().any(|it| it.name == PROXY);
+            if is_proxy && container(&pod).is_none() && resynced_for != pod.metadata.uid {
+                resynced_for = pod.uid();
+                proxy.resync.notify_one();
+            }
+            let is_ready = is_synced && (is_proxy || has_dns);
+            if let Err(ApiError::Other(error)) = sync(&shared, &pod, is_ready, &agent_started).await
+            {
+                tracing::warn!(error, pod = pod.name_any(), "cannot update an add-on's pod");
+                has_failed = true;
+            }
+        }
+        tokio::select! {
+            _ = pods.changed() => {}
+            _ = synced.changed() => {}
+            () = tokio::time::sleep(RETRY_EVERY), if has_failed => {}
+        }
+    }
+}
+
+async fn sync(
+    shared: &Shared,
+    pod: &Pod,
+    is_ready: bool,
+    agent_started: &Time,
+) -> Result<(), ApiError> {
+    let (name, uid) = (pod.name_any(), pod.uid().unwrap_or_default());
+    if pod.metadata.deletion_timestamp.is_some() {
+        return shared.source.delete_pod(NAMESPACE, &name, &uid).await;
+    }
+    let now = time::time(time::now());
+    let Some(run) = changed_run(pod, is_ready, agent_started, &now) else { return Ok(()) };
+    // With the version, a pod that has changed meanwhile is looked at again instead.
+    let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
+    let patch = json!({"metadata": metadata, "status": status(pod, &run, shared.node.ip, &now)});
+    shared.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
+}
+
+fn container(pod: &Pod) -> Option<&ContainerStatus> {
+    pod.status.as_ref()?.container_statuses.as_ref()?.first()
+}
+
+/// The run to report, unless the pod shows it already. A run from before the agent's start has ended.
+fn changed_run(pod: &Pod, ready: bool, agent_started: &Time, now: &Time) -> Option<Run> {
+    if has_ended(pod) {
+        return None;
+    }
+    let started_at = now.max(agent_started).clone();
+    let Some(shown) = container(pod) else {
+        return Some(Run { started_at, restarts: 0, is_ready: ready });
+    };
+    let restarts = shown.restart_count;
+    match shown.state.as_ref().and_then(|it| it.running.as_ref()?.started_at.clone()) {
+        Some(started_at) if started_at >= *agent_started => {
+            // The node lifecycle controller changes the condition alone.
+            let is_shown = shown.ready == ready && pod.status.as_ref().map(is_ready) == Some(ready);
+            (!is_shown).then_some(Run { started_at, restarts, is_ready: ready })
+        }
+        _ => Some(Run { started_at, restarts: restarts.saturating_add(1), is_ready: ready }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::jiff::Timestamp;
+
+    use super::*;
+
+    fn pod(namespace: &str, container: &str, image: &str) -> Pod {
+        serde_json::from_value(json!({
+            "metadata": {"namespace": namespace},
+            "spec": {"containers": [{"name": container, "image": image}]},
+        }))
+        .unwrap()
+    }
+
+    fn at(second: i64) -> Time {
+        Time(Timestamp::from_second(second).unwrap())
+    }
+
+    #[test]
+    fn other_namespaces_and_images_are_ordinary_pods() {
+        assert!(is_addon(&pod(NAMESPACE, DNS, ADDON_IMAGE)));
+        assert!(!is_addon(&pod("default", DNS, ADDON_IMAGE)));
+        assert!(!is_addon(&pod(NAMESPACE, DNS, "coredns:1.13.1")));
+        assert!(!is_addon(&pod(NAMESPACE, "etcd", ADDON_IMAGE)));
+    }
+
+    #[test]
+    fn only_a_restart_or_a_change_of_readiness_is_reported() {
+        let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
+        let mut report = |is_ready, agent_started, now| {
+            let run = changed_run(&pod, is_ready, &at(agent_started), &at(now))?;
+            pod.status = Some(status(&pod, &run, [192, 0, 2, 1].into(), &at(now)));
+            Some((run.started_at.0.as_second(), run.restarts, run.is_ready))
+        };
+        assert_eq!(report(true, 10, 11), Some((11, 0, true)));
+        assert_eq!(report(true, 10, 12), None);
+        assert_eq!(report(false, 10, 13), Some((11, 0, false)));
+        assert_eq!(report(true, 20, 21), Some((21, 1, true)));
+        // The clock is set back after a start.
+        assert_eq!(report(true, 30, 5), Some((30, 2, true)));
+        assert_eq!(report(true, 30, 6), None);
+    }
+}

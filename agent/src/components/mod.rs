@@ -1,0 +1,75 @@
+//! Pods that show parts of the `kijabi` process to kubectl. They have no container.
+//!
+//! The control plane's components are mirror pods (`static_pods/mirror.rs`). The service proxy and the
+//! DNS server are add-ons: pods of the DaemonSet `kube-proxy` and the Deployment `coredns`, which
+//! `kijabi init` creates. Both run whether or not such a pod is bound to the node.
+//!
+//! ```text
+//! addons.rs   reports their health as the status of those pods
+//! log.rs      the files that `kubectl logs` reads
+//! ```
+//!
+// Differs from Kubernetes: no `exec` and no metrics for these pods, and `coredns` pods have no address.
+
+mod addons;
+mod log;
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+
+pub(crate) use self::addons::{Addons, is_addon, report};
+pub use self::log::Logs;
+pub(crate) use self::log::log_path;
+use crate::pod_spec::app_containers;
+
+/// The image name that marks a pod in `kube-system` as an add-on. It is never pulled.
+pub const ADDON_IMAGE: &str = "kijabi:built-in";
+/// The label of Nodes whose agent has the add-ons: not of simulated nodes, nor of a kubelet's.
+pub const AGENT_LABEL: &str = "kijabi.io/agent";
+/// The name of the service proxy's container and log.
+pub const PROXY: &str = "kube-proxy";
+/// The name of the DNS server's container and log.
+pub const DNS: &str = "coredns";
+
+/// The current run of a component.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Run {
+    pub(crate) started_at: Time,
+    pub(crate) restarts: i32,
+    pub(crate) is_ready: bool,
+}
+
+/// The status of a pod whose only container is this run. `now` is when its readiness last changed.
+pub(crate) fn status(pod: &Pod, run: &Run, node_ip: IpAddr, now: &Time) -> PodStatus {
+    let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref());
+    let started = started.unwrap_or(&run.started_at);
+    let ready = if run.is_ready { "True" } else { "False" };
+    let conditions = [
+        ("PodReadyToStartContainers", "True", started),
+        ("Initialized", "True", started),
+        ("Ready", ready, now),
+        ("ContainersReady", ready, now),
+        ("PodScheduled", "True", started),
+    ]
+    .map(|(kind, status, at)| json!({"type": kind, "status": status, "lastTransitionTime": at}));
+    let containers = app_containers(pod).iter().map(|container| {
+        json!({
+            "name": container.name, "image": container.image, "imageID": "",
+            "ready": run.is_ready, "started": true, "restartCount": run.restarts,
+            "state": {"running": {"startedAt": run.started_at}},
+        })
+    });
+    let mut status = json!({
+        "phase": "Running", "startTime": started, "conditions": conditions,
+        "hostIP": node_ip, "hostIPs": [{"ip": node_ip}],
+        "containerStatuses": containers.collect::<Vec<_>>(),
+    });
+    if pod.spec.as_ref().and_then(|it| it.host_network) == Some(true) {
+        status["podIP"] = json!(node_ip);
+        status["podIPs"] = json!([{"ip": node_ip}]);
+    }
+    serde_json::from_value(status).expect("the literal above is a pod's status")
+}
