@@ -11,47 +11,42 @@ use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
 
+use crate::node::settings::ImageGc;
 use crate::pod::Shared;
 use crate::runtime::{Image, PodRecord};
 
 /// How often it is looked (the kubelet's).
 const LOOK_EVERY: Duration = Duration::from_secs(300);
-/// How long an image is kept at least after it was seen first (the kubelet's).
-const AGE_MIN: Duration = Duration::from_secs(120);
-/// Percent of the disk in use from which images go, and down to which (the kubelet's).
-const HIGH: u64 = 85;
-/// See [`HIGH`].
-const LOW: u64 = 80;
 
 /// When each image was last in use, or seen first, by id.
 #[derive(Debug)]
 pub(super) struct Images {
     used: BTreeMap<String, Instant>,
-    looked: Instant,
-}
-
-impl Default for Images {
-    fn default() -> Self {
-        Self { used: BTreeMap::new(), looked: clock::now() }
-    }
+    looked: Option<Instant>,
+    policy: ImageGc,
 }
 
 /// Bytes to be freed so that the disk is as empty as it should be; none if it is not full.
-fn excess(used: u64, available: u64) -> Option<u64> {
+fn excess(policy: ImageGc, used: u64, available: u64) -> Option<u64> {
     let all = used + available;
-    (used * 100 >= all * HIGH && all > 0).then(|| used.saturating_sub(all / 100 * LOW))
+    let is_full = policy.high_percent < 100 && all > 0 && used * 100 >= all * policy.high_percent;
+    is_full.then(|| used.saturating_sub(all / 100 * policy.low_percent))
 }
 
 impl Images {
+    pub(super) fn new(policy: ImageGc) -> Self {
+        Self { used: BTreeMap::new(), looked: None, policy }
+    }
+
     /// Looks at the disk if it is time to, and frees some of it if it is full.
     pub(super) async fn look(&mut self, shared: &Shared, data: &Path) {
-        if self.looked.elapsed() < LOOK_EVERY {
+        if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
             return;
         }
-        self.looked = clock::now();
+        self.looked = Some(clock::now());
         let Ok(disk) = rustix::fs::statvfs(data) else { return };
         let used = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
-        let wanted = excess(used, disk.f_bavail * disk.f_frsize).unwrap_or(0);
+        let wanted = excess(self.policy, used, disk.f_bavail * disk.f_frsize).unwrap_or(0);
         // Also notes which images are in use.
         self.free(shared, wanted).await;
     }
@@ -63,7 +58,8 @@ impl Images {
         let (Ok(images), Ok(pods)) = (images, pods) else { return 0 };
         if self.used.is_empty() {
             // What was there before this agent is not new.
-            let before = clock::now().checked_sub(AGE_MIN).unwrap_or_else(clock::now);
+            let before =
+                clock::now().checked_sub(self.policy.minimum_age).unwrap_or_else(clock::now);
             self.unused(images.clone(), &pods, before);
         }
         let mut freed = 0;
@@ -105,7 +101,10 @@ impl Images {
         }
         let age = |it: &Image| self.used.get(&it.id).map_or(Duration::ZERO, |at| now - *at);
         let may_go = |it: &Image| {
-            !it.is_pinned && !is_used(it) && !it.digests.is_empty() && age(it) >= AGE_MIN
+            !it.is_pinned
+                && !is_used(it)
+                && !it.digests.is_empty()
+                && age(it) >= self.policy.minimum_age
         };
         let mut unused: Vec<Image> = images.into_iter().filter(may_go).collect();
         unused.sort_by_key(|it| std::cmp::Reverse(age(it)));
@@ -120,9 +119,11 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_full_is_to_have_a_fifth_free() {
-        assert_eq!(excess(84, 16), None);
-        assert_eq!(excess(9_000, 1_000), Some(1_000));
-        assert_eq!(excess(0, 0), None);
+        let policy = ImageGc::default();
+        assert_eq!(excess(policy, 84, 16), None);
+        assert_eq!(excess(policy, 9_000, 1_000), Some(1_000));
+        assert_eq!(excess(policy, 0, 0), None);
+        assert_eq!(excess(ImageGc { high_percent: 100, ..policy }, 9_000, 0), None);
     }
 
     #[test]
@@ -139,10 +140,11 @@ mod tests {
         let observed = Observed { containers: vec![container], ..Observed::default() };
         let pods =
             BTreeMap::from([("u".to_owned(), PodRecord { observed, ..PodRecord::default() })]);
-        let (mut images, start) = (Images::default(), clock::now());
+        let policy = ImageGc::default();
+        let (mut images, start) = (Images::new(policy), clock::now());
         images.unused(vec![image("old", true)], &pods, start);
-        assert!(images.unused(all(), &pods, start + AGE_MIN / 2).is_empty());
-        let unused = images.unused(all(), &pods, start + AGE_MIN * 2);
+        assert!(images.unused(all(), &pods, start + policy.minimum_age / 2).is_empty());
+        let unused = images.unused(all(), &pods, start + policy.minimum_age * 2);
         assert_eq!(unused.iter().map(|it| it.id.as_str()).collect::<Vec<_>>(), ["old", "new"]);
     }
 }

@@ -78,7 +78,7 @@ impl Orders {
 
 /// Looks until `shutdown`. `data` is a folder on the disk that may fill up.
 pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) {
-    let mut images = Images::default();
+    let mut images = Images::new(shared.host.settings.image_gc);
     loop {
         tokio::select! {
             () = shutdown.wait() => return,

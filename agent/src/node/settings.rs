@@ -46,6 +46,9 @@ pub struct Settings {
     pub kube_reserved: BTreeMap<String, Quantity>,
     /// Hard eviction thresholds by signal, each a quantity or a percentage.
     pub eviction_hard: BTreeMap<String, String>,
+    /// When unused images are removed.
+    #[serde(flatten)]
+    pub image_gc: ImageGc,
     /// How long a machine shutdown is delayed for pods to terminate; zero disables the feature.
     #[serde(with = "go_duration")]
     pub shutdown_grace_period: Duration,
@@ -56,6 +59,27 @@ pub struct Settings {
     pub crash_loop_back_off: CrashLoopBackOff,
     #[serde(flatten, skip_serializing)]
     ignored: BTreeMap<String, Value>,
+}
+
+/// Image garbage collection, with the kubelet's defaults.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ImageGc {
+    /// The disk usage in percent from which images are removed; 100 turns that off.
+    #[serde(rename = "imageGCHighThresholdPercent")]
+    pub high_percent: u64,
+    /// The disk usage in percent at which their removal stops.
+    #[serde(rename = "imageGCLowThresholdPercent")]
+    pub low_percent: u64,
+    /// How long an image is kept at least after it was last used or first seen.
+    #[serde(rename = "imageMinimumGCAge", with = "go_duration")]
+    pub minimum_age: Duration,
+}
+
+impl Default for ImageGc {
+    fn default() -> Self {
+        Self { high_percent: 85, low_percent: 80, minimum_age: Duration::from_secs(120) }
+    }
 }
 
 /// The `crashLoopBackOff` section.
@@ -115,6 +139,15 @@ impl Settings {
         if !(Duration::from_secs(1)..=BACKOFF_MAX).contains(&period) {
             return Err("maxContainerRestartPeriod must be between 1s and 300s".to_owned());
         }
+        let ImageGc { high_percent, low_percent, minimum_age } = &mut settings.image_gc;
+        if *high_percent > 100 || low_percent >= high_percent {
+            let rule = "imageGCLowThresholdPercent < imageGCHighThresholdPercent <= 100";
+            return Err(format!("{low_percent} and {high_percent} do not satisfy {rule}"));
+        }
+        // The files that kubeadm writes have `0s` for every duration that is left at its default.
+        if minimum_age.is_zero() {
+            *minimum_age = ImageGc::default().minimum_age;
+        }
         if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
             return Err("shutdownGracePeriodCriticalPods exceeds shutdownGracePeriod".to_owned());
         }
@@ -168,14 +201,17 @@ mod tests {
     fn a_kubelet_configuration_is_read_and_completed() {
         let settings = Settings::parse(
             "{cgroupDriver: systemd, shutdownGracePeriod: 1m30s, kubeReserved: {cpu: 100m},
-              systemReserved: {cpu: '1'}, evictionHard: {nodefs.available: 10%}}",
+              systemReserved: {cpu: '1'}, evictionHard: {nodefs.available: 10%},
+              imageGCHighThresholdPercent: 90, imageMinimumGCAge: 0s}",
         )
         .unwrap();
         assert_eq!(settings.shutdown_grace_period, Duration::from_secs(90));
         assert_eq!(settings.reserved("cpu"), 1_100);
         assert_eq!(settings.threshold("nodefs.available", 1_000), 100);
         assert_eq!(settings.threshold("memory.available", 0), 100 << 20);
-        assert!(settings.ignored.contains_key("cgroupDriver"));
+        let ImageGc { high_percent, low_percent, minimum_age } = settings.image_gc;
+        assert_eq!((high_percent, low_percent, minimum_age.as_secs()), (90, 80, 120));
+        assert_eq!(settings.ignored.keys().collect::<Vec<_>>(), ["cgroupDriver"]);
     }
 
     #[test]
@@ -183,6 +219,8 @@ mod tests {
         for yaml in [
             "evictionHard: {pid.available: 120%}",
             "kubeReserved: {memory: lots}",
+            "imageGCHighThresholdPercent: 101",
+            "imageGCHighThresholdPercent: 70",
             "shutdownGracePeriod: -1s",
             "shutdownGracePeriodCriticalPods: 1s",
         ] {

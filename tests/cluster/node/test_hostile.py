@@ -157,7 +157,15 @@ def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure
     solo.nodes.wait_condition(NAME, pressure)
 
 
-def test_disk_pressure_removes_unused_images(node):
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"imageGCHighThresholdPercent": 1, "imageGCLowThresholdPercent": 0},
+        {"imageGCHighThresholdPercent": 100, "evictionHard": {"nodefs.available": "99.999%"}},
+    ],
+    ids=["threshold", "pressure"],
+)
+def test_a_full_disk_removes_unused_images(node, settings):
     def ctr(*arguments):
         return lab.run("ctr", "-a", node.agent / "containerd/c.sock", "-n", "k8s.io", "images", *arguments)
 
@@ -165,7 +173,7 @@ def test_disk_pressure_removes_unused_images(node):
     node.import_image("unused:1")
     [digest] = [line.split()[2] for line in ctr("list").splitlines() if "unused:1" in line]
     ctr("tag", "docker.io/library/unused:1", f"docker.io/library/unused@{digest}")
-    node.restart(evictionHard={"nodefs.available": "99.999%"})
+    node.restart(**settings)
     eventually(lambda: "unused" not in ctr("list"))
     assert "busybox:1" in ctr("list")
 
