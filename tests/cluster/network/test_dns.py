@@ -190,7 +190,7 @@ def test_o9_coredns_gives_the_same_answers(api, ip, kubectl):
     expect(api, "alias first.peers", f"plain.{domain}.", address, ip)
     hosts = ["plain", "peers", "first.peers", "alias", "empty", "missing"]
     queries = [f"{host}.{domain} {kind}" for host in hosts for kind in ("A", "AAAA")]
-    # CoreDNS 1.8 leaves out the CNAME here.
+    # CoreDNS leaves out the CNAME here (1.8.4 and 1.13.1); RFC 1034, 4.3.2 includes it.
     queries.remove(f"alias.{domain} AAAA")
     queries += [f"_http._{over}.{host}.{domain} SRV" for host in hosts[:2] for over in ("tcp", "udp")]
     queries += [
