@@ -9,9 +9,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::ANNOUNCED_BY;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 use tokio::net::UdpSocket;
 
 use crate::Error;

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_base::tasks::Shutdown;
 pub use kijabi_client::events::EventType;
+use kijabi_common::tasks::Shutdown;
 use serde_json::json;
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ impl Recorder {
     /// Starts the task that sends.
     pub fn start(source: Arc<dyn ObjectSource>, node: &str, shutdown: Shutdown) -> Self {
         let (queue, events) = mpsc::channel(EVENT_QUEUE_MAX);
-        kijabi_base::tasks::spawn_until("events", shutdown, send(source, events));
+        kijabi_common::tasks::spawn_until("events", shutdown, send(source, events));
         Self { queue, node: node.into() }
     }
 
@@ -115,7 +115,7 @@ impl Recorder {
 fn suffix() -> String {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     let count = COUNTER.fetch_add(1, Ordering::Relaxed) % 1_000_000;
-    format!("{:x}", kijabi_base::clock::wall_ms() * 1_000_000 + count)
+    format!("{:x}", kijabi_common::clock::wall_ms() * 1_000_000 + count)
 }
 
 /// What makes two events the same but for their count and time.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Taint;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::Cache;
+use kijabi_common::tasks::Shutdown;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Error;
@@ -81,7 +81,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         let Ok(turn) = registering.clone().acquire_owned().await else { break };
         let (config, addresses, shutdown) = (config.clone(), addresses.clone(), shutdown.clone());
         let source = source.clone();
-        nodes.push(kijabi_base::tasks::spawn("hollow-node", async move {
+        nodes.push(kijabi_common::tasks::spawn("hollow-node", async move {
             node(&config, index, turn, addresses, source, shutdown).await;
         }));
     }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
+use kijabi_common::tasks::Shutdown;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

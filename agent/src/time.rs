@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 /// Now, as the wall clock shows it.
 pub(crate) fn now() -> Timestamp {
-    Timestamp::from_millisecond(kijabi_base::clock::wall_ms() as i64).unwrap_or(Timestamp::MIN)
+    Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64).unwrap_or(Timestamp::MIN)
 }
 
 /// A `Time` of whole seconds.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::header::{ACCEPT, HeaderValue};
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
 use kube::Client;
 use kube::client::{Body, ClientBuilder};

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use rustix::process::{Pid, Signal};
 
 use crate::{cli, up};

@@ -13,8 +13,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks;
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb::PutRequest;
 use kijabi_tests::etcd::Client;
 use kijabi_tests::faults::{Cluster, ClusterProgram};

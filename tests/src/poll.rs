@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 
 /// How often a condition is looked at.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -226,7 +226,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
         answer = answers(paths, CONTAINERD_START_MAX) => answer,
     };
     // From here on a task waits for it, so that it does not stay a zombie if it ends before us.
-    kijabi_base::tasks::spawn("containerd-reaper", async move {
+    kijabi_common::tasks::spawn("containerd-reaper", async move {
         if let Ok(status) = child.wait().await {
             tracing::warn!(%status, "containerd ended");
         }
@@ -254,14 +254,14 @@ fn with_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
 async fn answers(paths: &Paths, patience: Duration) -> Result<(), String> {
     use crate::runtime::Runtime as _;
 
-    let deadline = kijabi_base::clock::now() + patience;
+    let deadline = kijabi_common::clock::now() + patience;
     loop {
         let runtime = crate::runtime::cri::Cri::connect(&paths.socket);
         let reason = match runtime.version().await {
             Ok(_) => return Ok(()),
             Err(error) => error.to_string(),
         };
-        if kijabi_base::clock::now() >= deadline {
+        if kijabi_common::clock::now() >= deadline {
             return Err(reason);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -284,8 +284,8 @@ pub(crate) fn running(paths: &Paths) -> Option<OwnedFd> {
 pub(crate) async fn stop(process: OwnedFd) {
     for (signal, patience) in [(Signal::TERM, 10), (Signal::KILL, 5)] {
         let _ = rustix::process::pidfd_send_signal(&process, signal);
-        let deadline = kijabi_base::clock::now() + Duration::from_secs(patience);
-        while kijabi_base::clock::now() < deadline {
+        let deadline = kijabi_common::clock::now() + Duration::from_secs(patience);
+        while kijabi_common::clock::now() < deadline {
             // Signal 0 is not offered by the safe call; a dead process's pidfd is readable instead.
             if is_dead(&process) {
                 return;

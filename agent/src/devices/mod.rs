@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::net::{UnixListener, UnixStream};
 use tonic::client::Grpc;

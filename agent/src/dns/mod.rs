@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
-use kijabi_base::rng;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::rng;
+use kijabi_common::tasks::{self, Shutdown};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kijabi_base::tasks::Shutdown;
-use kijabi_base::{clock, rng};
 use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_common::tasks::Shutdown;
+use kijabi_common::{clock, rng};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

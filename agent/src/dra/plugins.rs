@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use k8s_openapi::api::resource::v1::ResourceSlice;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kube::api::{Api, DeleteParams, ListParams};
 use parking_lot::Mutex;
 

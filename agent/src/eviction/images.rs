@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 
 use crate::node::settings::ImageGc;
 use crate::pod::Shared;

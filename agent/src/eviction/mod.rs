@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

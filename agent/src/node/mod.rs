@@ -17,7 +17,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
@@ -86,7 +86,7 @@ impl Heartbeat {
     }
 
     async fn keep_status(&self) {
-        let mut last: Option<(NodeStatus, kijabi_base::clock::Instant)> = None;
+        let mut last: Option<(NodeStatus, kijabi_common::clock::Instant)> = None;
         loop {
             let wait = match self.report(last.as_ref()).await {
                 Ok(sent) => {
@@ -110,8 +110,8 @@ impl Heartbeat {
     /// Sends the status if it changed or is due. Gives back what was sent.
     async fn report(
         &self,
-        last: Option<&(NodeStatus, kijabi_base::clock::Instant)>,
-    ) -> kube::Result<Option<(NodeStatus, kijabi_base::clock::Instant)>> {
+        last: Option<&(NodeStatus, kijabi_common::clock::Instant)>,
+    ) -> kube::Result<Option<(NodeStatus, kijabi_common::clock::Instant)>> {
         let health = if self.host.is_shutting_down() {
             Err("node is shutting down".to_owned())
         } else {
@@ -144,7 +144,7 @@ impl Heartbeat {
             self.host.describe(&mut status);
         }
         let removed = status::adopt_extended_resources(&current, &mut status);
-        let clock = kijabi_base::clock::now();
+        let clock = kijabi_common::clock::now();
         if let Some((old, sent)) = last
             && removed.is_empty()
             && !status::differs(old, &status)
@@ -230,7 +230,7 @@ impl Heartbeat {
 
 /// A little shorter or longer, so that many nodes started together do not stay in step.
 fn jittered(wait: Duration) -> Duration {
-    wait.mul_f64(0.96 + 0.08 * kijabi_base::rng::unit())
+    wait.mul_f64(0.96 + 0.08 * kijabi_common::rng::unit())
 }
 
 fn is_ready(status: &NodeStatus) -> bool {

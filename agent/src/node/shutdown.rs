@@ -108,7 +108,7 @@ async fn terminate(shared: &Shared, period: Duration, selects: fn(&Pod) -> bool)
         };
         shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     }
-    let begun = kijabi_base::clock::now();
+    let begun = kijabi_common::clock::now();
     while begun.elapsed() < period && remaining().count() > 0 {
         tokio::time::sleep(POLL_EVERY).await;
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -270,7 +270,7 @@ impl Dispatch {
         let poke = Arc::new(Notify::new());
         let worker = Worker::new(self.shared.clone(), uid.clone(), receiver, poke.clone());
         let task =
-            kijabi_base::tasks::spawn_until("pod", self.shutdown.clone(), Box::pin(worker.run()));
+            kijabi_common::tasks::spawn_until("pod", self.shutdown.clone(), Box::pin(worker.run()));
         self.workers.remove(&uid);
         self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
     }
@@ -317,7 +317,7 @@ impl Dispatch {
                 tracing::warn!(%error, ns, name, "a pod could not be refused");
             }
         };
-        kijabi_base::tasks::spawn_until("refuse-pod", self.shutdown.clone(), refused);
+        kijabi_common::tasks::spawn_until("refuse-pod", self.shutdown.clone(), refused);
     }
 
     /// Lists the runtime's pods and wakes the workers of those that changed.

@@ -131,9 +131,9 @@ async fn pull(
         shared.events.container(pod, &wanted.name, kind, reason, text);
     };
     event(EventType::Normal, "Pulling", format!("Pulling image {named:?}"));
-    let asked = kijabi_base::clock::now();
+    let asked = kijabi_common::clock::now();
     let _turn = shared.pulls.acquire().await;
-    let begun = kijabi_base::clock::now();
+    let begun = kijabi_common::clock::now();
     let pulled = tokio::select! {
         pulled = pull_with_secrets(shared, pod, full) => pulled,
         () = disk_pressure(shared), if !is_critical(pod) => {
@@ -165,7 +165,7 @@ async fn pull(
         return Err(steady("ImageInspectError", message, now));
     };
     pulls.remove(full);
-    let end = kijabi_base::clock::now();
+    let end = kijabi_common::clock::now();
     event(
         EventType::Normal,
         "Pulled",

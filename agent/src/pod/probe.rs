@@ -150,7 +150,7 @@ impl Probes {
                     ip,
                 };
                 let age = shared_age(run.started_at);
-                self.tasks.insert(key, kijabi_base::tasks::spawn("probe", prober.run(age)));
+                self.tasks.insert(key, kijabi_common::tasks::spawn("probe", prober.run(age)));
             }
         }
     }
@@ -158,7 +158,7 @@ impl Probes {
 
 /// How long a container has been running.
 fn shared_age(started_at: i64) -> Duration {
-    let now = kijabi_base::clock::wall_ms() as i64;
+    let now = kijabi_common::clock::wall_ms() as i64;
     Duration::from_millis((now - started_at / 1_000_000).max(0) as u64)
 }
 
@@ -222,7 +222,7 @@ impl Prober {
         let mut verdict: Option<bool> = None;
         let mut run: (bool, i32) = (true, 0);
         loop {
-            let begun = kijabi_base::clock::now();
+            let begun = kijabi_common::clock::now();
             let result = self.probe_once(timeout).await;
             let good = result.is_ok();
             let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kijabi_base::tasks;
 use kijabi_client::Key;
+use kijabi_common::tasks;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 

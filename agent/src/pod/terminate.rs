@@ -192,7 +192,7 @@ impl Worker {
                 .map(|class| format!("{}{class}/pod{}", self.shared.node.cgroup, self.uid))
                 .to_vec(),
         };
-        let removed = kijabi_base::tasks::blocking(move || {
+        let removed = kijabi_common::tasks::blocking(move || {
             for group in groups {
                 crate::containerd::teardown::remove_cgroups(&group);
             }
@@ -228,7 +228,7 @@ impl Shared {
         observed: &Observed,
         grace: Duration,
     ) -> Result<(), String> {
-        let begun = kijabi_base::clock::now();
+        let begun = kijabi_common::clock::now();
         let find = |it: &Container| {
             let mut sidecars = init_containers(pod).iter().enumerate();
             sidecars.find(|(_, wanted)| wanted.name == it.name && is_sidecar(wanted))
@@ -265,7 +265,7 @@ impl Shared {
         name: &str,
         grace: Duration,
     ) -> Result<(), RuntimeError> {
-        let begun = kijabi_base::clock::now();
+        let begun = kijabi_common::clock::now();
         let mut containers = app_containers(pod).iter().chain(init_containers(pod));
         if let Some(wanted) = containers.find(|it| it.name == name)
             && !grace.is_zero()

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use tokio::sync::{Notify, watch};
 
 use super::admit::Refusal;
@@ -169,7 +169,7 @@ impl Worker {
     /// The wall clock, in milliseconds.
     #[allow(clippy::unused_self, reason = "reads like a property of the worker's world")]
     pub(super) fn now(&self) -> Millis {
-        kijabi_base::clock::wall_ms() as Millis
+        kijabi_common::clock::wall_ms() as Millis
     }
 
     /// Brings the pod as far as it can be brought now. Gives the longest time to the next look.
@@ -346,7 +346,7 @@ impl Worker {
         match volumes.set_up(pod, &around, source, mounted).await {
             Ok(places) => {
                 self.places = places;
-                self.prepared_at = Some(kijabi_base::clock::now());
+                self.prepared_at = Some(kijabi_common::clock::now());
                 self.mount_retry = Duration::from_millis(500);
                 Ok(())
             }
@@ -359,7 +359,7 @@ impl Worker {
             Err(error) => {
                 // Containers go on with what was there; the next refresh may do better.
                 self.shared.events.pod(pod, EventType::Warning, "FailedMount", error.to_string());
-                self.prepared_at = Some(kijabi_base::clock::now());
+                self.prepared_at = Some(kijabi_common::clock::now());
                 Ok(())
             }
         }

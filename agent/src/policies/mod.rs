@@ -26,9 +26,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};

@@ -12,8 +12,8 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks;
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 
 use super::{conntrack, kernel};
 use crate::containerd::network::Cidr;

@@ -39,10 +39,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
 use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher;
 use tokio::sync::{Notify, oneshot, watch};
 

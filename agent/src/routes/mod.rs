@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use serde_json::Value;
 use tokio::sync::watch;

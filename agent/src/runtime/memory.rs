@@ -78,7 +78,7 @@ fn not_found(what: &str, id: &str) -> RuntimeError {
 }
 
 fn nanos() -> i64 {
-    kijabi_base::clock::wall_ms() as i64 * 1_000_000
+    kijabi_common::clock::wall_ms() as i64 * 1_000_000
 }
 
 fn end(container: &mut Container) {

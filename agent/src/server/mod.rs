@@ -24,8 +24,8 @@ use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use k8s_openapi::api::authentication::v1::UserInfo;
 use k8s_openapi::api::core::v1::Pod;
-use kijabi_base::net::Heard;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
+use kijabi_net::conversation::Heard;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -95,7 +95,7 @@ impl Bound {
             let _ = set_socket_keepalive(&stream, true);
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
-            kijabi_base::tasks::spawn_until("node-server", shutdown.clone(), async move {
+            kijabi_common::tasks::spawn_until("node-server", shutdown.clone(), async move {
                 let _place = place;
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;
                 let Ok(Ok(stream)) = handshake else { return };
@@ -301,7 +301,7 @@ fn stream_log<E: Future<Output = bool> + Send>(
     ended: impl FnMut() -> E + Send + 'static,
 ) -> Response<Body> {
     let (sender, pieces) = mpsc::channel(LOG_PIECES_MAX);
-    kijabi_base::tasks::spawn("log-reader", async move {
+    kijabi_common::tasks::spawn("log-reader", async move {
         if let Err(error) = logs::read(path.clone(), options, sender, ended).await {
             tracing::debug!(path = %path.display(), %error, "a log could not be read");
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::Key;
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 
 use crate::limits::{LOG_BYTES_MAX, LOG_FILES_MAX};
 use crate::pod::Shared;

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt as _, Empty, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
-use kijabi_base::net;
+use kijabi_net::conversation as net;
 use tokio::net::TcpStream;
 
 use super::{Body, text};
@@ -166,7 +166,7 @@ async fn connect(
     let runtime = hyper::upgrade::on(&mut answer);
     let client = hyper::upgrade::on(request);
     // It ends with one of the two connections, also when the agent stops.
-    kijabi_base::tasks::spawn("container-stream", async move {
+    kijabi_common::tasks::spawn("container-stream", async move {
         let (Ok(client), Ok(runtime)) = tokio::join!(client, runtime) else { return };
         net::relay(TokioIo::new(client), TokioIo::new(runtime)).await;
     });
@@ -186,7 +186,7 @@ async fn ask(
     let _ = stream.set_nodelay(true);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    kijabi_base::tasks::spawn("runtime-stream", async move {
+    kijabi_common::tasks::spawn("runtime-stream", async move {
         // How it ended shows on the client's side.
         let _ = connection.with_upgrades().await;
     });

@@ -82,7 +82,7 @@ pub(super) async fn measure(shared: &Shared) -> Disks {
             logs: volumes.log_folder(&pod.namespace, &pod.name, uid),
         })
         .collect();
-    let counted = kijabi_base::tasks::blocking(move || {
+    let counted = kijabi_common::tasks::blocking(move || {
         let count = |it: Folders| {
             let (volumes, logs) = (each(&it.volumes), each(&it.logs));
             (it.uid, PodDisk { volumes, logs, written: BTreeMap::new() })

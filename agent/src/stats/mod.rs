@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 
 use self::cgroup::{Groups, Usage};
 use self::disk::PodDisk;
@@ -152,7 +152,8 @@ impl Stats {
             }
         }
         let (groups, before) = (self.groups.clone(), before.cloned());
-        let counted = kijabi_base::tasks::blocking(move || count(&groups, pods, before.as_deref()));
+        let counted =
+            kijabi_common::tasks::blocking(move || count(&groups, pods, before.as_deref()));
         counted
             .await
             .map_err(|error| RuntimeError::Refused { code: "Internal", message: error.to_string() })

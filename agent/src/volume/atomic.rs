@@ -49,7 +49,7 @@ fn is_stamp(name: &str) -> bool {
 }
 
 fn unused_stamp(folder: &Path) -> String {
-    let mut stamp = kijabi_base::clock::wall_ms();
+    let mut stamp = kijabi_common::clock::wall_ms();
     while folder.join(format!("..{stamp}")).symlink_metadata().is_ok() {
         stamp += 1;
     }

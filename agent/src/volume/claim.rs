@@ -278,7 +278,7 @@ async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<Option<T>, String>
 where
     F: Future<Output = Result<Option<T>, ApiError>>,
 {
-    let start = kijabi_base::clock::now();
+    let start = kijabi_common::clock::now();
     loop {
         match ask().await {
             Ok(found) => return Ok(found),

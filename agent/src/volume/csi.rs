@@ -303,7 +303,7 @@ async fn attached(
     source: &dyn ObjectSource,
 ) -> Result<HashMap<String, String>, String> {
     let name = format!("csi-{}", hex(&[&csi.volume_handle, &csi.driver, drivers.node()]));
-    let start = kijabi_base::clock::now();
+    let start = kijabi_common::clock::now();
     loop {
         let found = source.attachment(&name).await.ok().flatten();
         // One that is being deleted still says "attached" until the volume is off.

@@ -9,10 +9,10 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation, phase_of};
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use kube::runtime::watcher;
 use serde_json::json;

@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::Key;
+use kijabi_common::tasks::Shutdown;
 use rustix::fs::StatVfs;
 use rustix::mount::MountFlags;
 
@@ -270,7 +270,7 @@ where
     T: Send + 'static,
     F: FnOnce() -> Result<T, String> + Send + 'static,
 {
-    kijabi_base::tasks::blocking(work).await.map_err(|error| error.to_string())?
+    kijabi_common::tasks::blocking(work).await.map_err(|error| error.to_string())?
 }
 
 /// The field of a volume that says what it is.

@@ -73,7 +73,7 @@ impl<K: Send + Sync + 'static> Shelf<K> {
         let watched = known.filter(|it| !it.task.is_finished()).unwrap_or_else(|| {
             let sight = watch::Sender::new(Sight::Pending);
             let following = follow(open(&key.0, &key.1), sight.clone(), is_immutable);
-            let task = kijabi_base::tasks::spawn("mounted-object", following);
+            let task = kijabi_common::tasks::spawn("mounted-object", following);
             let watched = Arc::new(Watched { sight, task });
             shelf.insert(key, Arc::downgrade(&watched));
             watched

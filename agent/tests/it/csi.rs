@@ -135,7 +135,7 @@ async fn serve(socket: PathBuf, data: PathBuf) {
                 Ok::<_, Infallible>(response)
             }
         });
-        kijabi_base::tasks::spawn("call", async move {
+        kijabi_common::tasks::spawn("call", async move {
             let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         });
@@ -148,7 +148,7 @@ async fn a_driver_mounts_volumes_and_gets_them_back() {
     let data = tempfile::tempdir().unwrap();
     let registry = world.kubelet_dir().join("plugins_registry");
     std::fs::create_dir_all(&registry).unwrap();
-    let driver = kijabi_base::tasks::spawn(
+    let driver = kijabi_common::tasks::spawn(
         "driver",
         serve(registry.join("folders.sock"), data.path().to_owned()),
     );

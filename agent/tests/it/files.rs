@@ -9,13 +9,16 @@ use support::World;
 
 /// Waits for a command's output, for less than the minute after which volumes are looked at anyway.
 async fn soon(world: &World, pod: &Value, script: &str, wanted: &str) {
-    let deadline = kijabi_base::clock::now() + Duration::from_secs(40);
+    let deadline = kijabi_common::clock::now() + Duration::from_secs(40);
     loop {
         let found = world.exec(pod, "c", script).await;
         if found == wanted {
             return;
         }
-        assert!(kijabi_base::clock::now() < deadline, "{script}: {found:?} instead of {wanted:?}");
+        assert!(
+            kijabi_common::clock::now() < deadline,
+            "{script}: {found:?} instead of {wanted:?}"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

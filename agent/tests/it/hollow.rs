@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kijabi_agent::events::Recorder;
 use kijabi_agent::pod::{Known, NodeContext, Shared};
 use kijabi_agent::runtime::memory::{Addresses, Memory};
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use serde_json::{Value, json};
 use support::{FakeApi, eventually, is_ready};
 
@@ -36,7 +36,7 @@ fn node(api: &Arc<FakeApi>, pods_max: u32, shutdown: &Shutdown) -> tokio::task::
         isolation: None,
         host: Arc::default(),
     });
-    kijabi_base::tasks::spawn("node", kijabi_agent::pod::run(shared, shutdown.clone()))
+    kijabi_common::tasks::spawn("node", kijabi_agent::pod::run(shared, shutdown.clone()))
 }
 
 fn pod(index: usize) -> Value {

@@ -271,7 +271,7 @@ async fn a_pod_cannot_reach_what_listens_on_the_nodes_loopback() {
     let world = World::start().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let secret = listener.local_addr().unwrap().port();
-    let serving = kijabi_base::tasks::spawn("secret", async move {
+    let serving = kijabi_common::tasks::spawn("secret", async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             use tokio::io::AsyncWriteExt as _;
             let _ = stream.write_all(b"host-secret\n").await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_machine::state::MemoryState;
 use kijabi_machine::{Machine, Settings};
 use kijabi_proto::command::command::Request;

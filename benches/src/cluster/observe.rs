@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Taint;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use kube::api::WatchEvent;
 use kube::{Api, Client};
 use serde::Deserialize;

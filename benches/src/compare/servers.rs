@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 

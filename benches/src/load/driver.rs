@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;

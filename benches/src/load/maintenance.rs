@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 
 use super::session::Session;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use kijabi_base::clock;
+use kijabi_common::clock;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::args::Common;

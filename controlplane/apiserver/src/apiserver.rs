@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 
 use crate::admission::{Allocator, Chain};
 use crate::aggregation::{self, Aggregation, Remotes};

@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt as _};
 use http_body::{Body as _, Frame};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 
 use crate::status::ApiError;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_meta::custom::definition;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::kinds::customresourcedefinition::status;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use kijabi_meta::catalogue::Catalogue;
 use tokio::sync::Mutex;
 

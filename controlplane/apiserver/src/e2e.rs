@@ -117,7 +117,7 @@ impl Client {
         let stream = self.tls.connect(name, stream).await.unwrap();
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
-        kijabi_base::tasks::spawn("test-connection", connection);
+        kijabi_common::tasks::spawn("test-connection", connection);
         let mut request = Request::builder()
             .method(method)
             .uri(target)
@@ -358,7 +358,7 @@ async fn fake_agent(pki: &Pki, refuse: bool) -> SocketAddr {
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    kijabi_base::tasks::spawn("fake-agent", async move {
+    kijabi_common::tasks::spawn("fake-agent", async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             let Ok(stream) = acceptor.accept(stream).await else { continue };

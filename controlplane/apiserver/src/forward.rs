@@ -8,8 +8,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kijabi_base::net;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::conversation as net;
 
 use crate::body;
 use crate::exchange::Response;

@@ -4,7 +4,7 @@
 //! log files. A newcomer's trap: a pod without a node is no error but an answer without content.
 
 use http::StatusCode;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::field::FieldError;
 use serde_json::Value;
 

@@ -13,7 +13,7 @@ use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES, HeaderMap, HeaderValue, IF_NONE_MATCH,
     LOCATION, VARY,
 };
-use kijabi_base::{clock, tasks};
+use kijabi_common::{clock, tasks};
 use kijabi_meta::kind::KindRef;
 use kijabi_meta::openapi::{
     Served, V2_PROTOBUF_ACCEPT, V2_PROTOBUF_TYPE, hash, v2_document, v2_protobuf, v3_document,

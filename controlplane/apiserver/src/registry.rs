@@ -11,7 +11,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_meta::catalogue::{self, Catalogue, KINDS};
 use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::RwLock;

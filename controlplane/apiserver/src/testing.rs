@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::policy::type_warnings;
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, pin_mut};
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource};
 use parking_lot::RwLock;
@@ -359,7 +359,7 @@ pub fn compact<K: Resource + Clone>(mut object: K) -> K {
 fn watch_backoff(failures: u32) -> Duration {
     let doubled = limits::WATCH_BACKOFF_MIN.saturating_mul(1 << failures.min(10));
     let capped = doubled.min(limits::WATCH_BACKOFF_MAX);
-    capped.mul_f64(0.75 + 0.5 * kijabi_base::rng::unit())
+    capped.mul_f64(0.75 + 0.5 * kijabi_common::rng::unit())
 }
 
 #[cfg(test)]

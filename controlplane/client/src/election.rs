@@ -9,8 +9,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, PostParams};
 use kube::{Client, Resource as _};
 
@@ -285,7 +285,7 @@ async fn pause(shutdown: &Shutdown, wait: Duration) {
 
 /// Up to 20 % longer, so that candidates do not march in step (client-go's jitter factor).
 fn jittered(wait: Duration) -> Duration {
-    wait.mul_f64(1.0 + 0.2 * kijabi_base::rng::unit())
+    wait.mul_f64(1.0 + 0.2 * kijabi_common::rng::unit())
 }
 
 #[cfg(test)]

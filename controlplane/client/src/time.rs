@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 /// Now, by the wall clock.
 pub fn now() -> Timestamp {
-    Timestamp::from_millisecond(kijabi_base::clock::wall_ms() as i64)
+    Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64)
         .expect("a wall clock of this age fits a timestamp")
 }
 

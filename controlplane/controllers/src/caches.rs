@@ -28,10 +28,10 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::Cache;
 use kijabi_client::cache::{IndexFn, spawn_watch};
 use kijabi_client::volumes::{class_of_claim, class_of_volume, volume_of};
+use kijabi_common::tasks::Shutdown;
 use kijabi_credentials::token;
 use kube::runtime::watcher::Config;
 use kube::{Api, Client, Resource};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 /// An owner may create each of its pods this often, plus `SPARE` more, without delay.
 const ROUNDS: f64 = 3.0;
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn endless_replacement_slows_down_until_the_spec_changes() {
-        let (mut churn, start) = (Churn::default(), kijabi_base::clock::now());
+        let (mut churn, start) = (Churn::default(), kijabi_common::clock::now());
         let mut now = start;
         for created in 0..146 {
             while let Some(delay) = churn.delay(Some(1), 1, now) {

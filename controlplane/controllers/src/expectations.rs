@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kijabi_base::clock::{self, Instant};
 use kijabi_client::Key;
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 
 use crate::limits;

@@ -66,9 +66,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::election::Election;
 use kijabi_client::events::{EventApi, Recorder};
+use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 

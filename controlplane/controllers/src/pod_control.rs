@@ -98,7 +98,7 @@ impl PodControl {
         if !self.expectations.are_met(&key) {
             return Some(limits::EXPECTATION);
         }
-        let delay = churn.delay(meta.generation, replicas, kijabi_base::clock::now())?;
+        let delay = churn.delay(meta.generation, replicas, kijabi_common::clock::now())?;
         let message = "Pods keep failing or being removed; replacing them more slowly";
         self.events.note(owner, EventType::Warning, "ReplacementThrottled", "", message.to_owned());
         Some(delay)

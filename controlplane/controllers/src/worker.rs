@@ -9,10 +9,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks;
 pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use parking_lot::Mutex;
 
 use crate::caches::Inputs;
@@ -188,7 +188,7 @@ impl Complaints {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_base::tasks::Shutdown;
+    use kijabi_common::tasks::Shutdown;
 
     use super::*;
 

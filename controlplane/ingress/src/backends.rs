@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kijabi_base::rng;
 use kijabi_client::{Cache, Key};
+use kijabi_common::rng;
 
 use crate::routes::{Port, Target};
 

@@ -30,10 +30,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::{Cache, Key, message_of};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kube::api::{Api, ListParams, PostParams};
 use kube::runtime::watcher;
 use serde_json::json;

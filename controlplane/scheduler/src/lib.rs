@@ -33,9 +33,9 @@ mod watch;
 
 use std::sync::Arc;
 
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::election::Election;
 pub use kijabi_client::node_selector as selector;
+use kijabi_common::tasks::Shutdown;
 
 pub use self::config::Config;
 use self::extender::Extender;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 use crate::framework::{Plugin, PluginSet};
 use crate::limits;
@@ -337,7 +337,7 @@ impl RetainNot for BTreeSet<(Reverse<i32>, u64, String)> {
 mod tests {
     use super::*;
     use crate::testing::pod;
-    use kijabi_base::clock;
+    use kijabi_common::clock;
     use serde_json::json;
 
     struct Timeline {

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
-use kijabi_base::tasks::{self, Shutdown};
-use kijabi_base::{clock, rng};
 use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_client::message_of;
 use kijabi_client::time::now_time;
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::{clock, rng};
 use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use parking_lot::Mutex;

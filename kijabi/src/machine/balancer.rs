@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::{Either, join_all, select};
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 

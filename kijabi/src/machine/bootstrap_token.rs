@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::{SECRET_NAMESPACE, SECRET_TYPE};
 

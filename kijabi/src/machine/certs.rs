@@ -1,6 +1,6 @@
 //! `kijabi certs`: the certificates of this machine.
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 
 use super::sealed::CertificateKey;
 use super::{expiry, flags, kubeadm, say, token};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use serde_json::json;
 
 use super::sealed;

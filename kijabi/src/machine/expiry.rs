@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 
 /// How often the files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use kijabi_apiserver::pki::write_private;
-use kijabi_base::rng;
+use kijabi_common::rng;
 
 const FILE: &str = "holder";
 

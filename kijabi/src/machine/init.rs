@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kube::{Api, Client};
 

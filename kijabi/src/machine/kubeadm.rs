@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_apiserver::Ipv4Cidr;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::SECRET_TYPE;
 use kube::api::{DeleteParams, ListParams};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::config::{self, Config, Parsed};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_agent::{Config, ServerConfig, hollow};
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 
 use crate::{cli, component};
 

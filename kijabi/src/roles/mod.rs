@@ -77,7 +77,7 @@ async fn demo_image(args: cli::DemoImage) -> anyhow::Result<()> {
 
 async fn apiserver(
     args: cli::Apiserver,
-    shutdown: kijabi_base::tasks::Shutdown,
+    shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
     let config = kijabi_apiserver::Config {
         etcd_endpoints: args.etcd_servers,
@@ -104,7 +104,7 @@ async fn apiserver(
 
 async fn scheduler(
     args: cli::Scheduler,
-    shutdown: kijabi_base::tasks::Shutdown,
+    shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
     let config = component::scheduler_config(args.config.as_deref())?;
     let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
@@ -118,7 +118,10 @@ async fn scheduler(
     Ok(kijabi_scheduler::run(options, shutdown).await?)
 }
 
-async fn ingress(args: cli::Ingress, shutdown: kijabi_base::tasks::Shutdown) -> anyhow::Result<()> {
+async fn ingress(
+    args: cli::Ingress,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig).await?;
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports };
@@ -127,7 +130,7 @@ async fn ingress(args: cli::Ingress, shutdown: kijabi_base::tasks::Shutdown) -> 
 
 async fn controllers(
     args: cli::ControllerManager,
-    shutdown: kijabi_base::tasks::Shutdown,
+    shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig).await?;
     let kubeconfig = std::fs::read_to_string(&args.kubeconfig)?;
@@ -157,5 +160,5 @@ async fn controllers(
 /// `kijabi up` uses its node's name: its data folder is locked, so there is only one, and after a
 /// crash it need not wait for its own Lease to expire.)
 fn election_identity() -> String {
-    format!("{}_{:016x}", component::host_name(), kijabi_base::rng::positive_i64())
+    format!("{}_{:016x}", component::host_name(), kijabi_common::rng::positive_i64())
 }

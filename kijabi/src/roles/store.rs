@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kijabi_server::config::{self, Config, Parsed};
 use kijabi_server::logging::LogError;
 use kijabi_server::{Member, StartError};

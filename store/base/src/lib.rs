@@ -1,17 +1,10 @@
-//! What every other crate may use: the seams to time, randomness and tasks, limits, invariants.
-//!
-//! Owns: the one way to read a clock, draw a random number or start a task, so that a simulator
-//! can take their place. Must not know: what is stored or served. A newcomer's trap: the modules
-//! [`gather`], [`net`], [`tasks`] and [`clock`]'s monotonic part need the feature `runtime`;
-//! pure crates do without.
+//! The store's limits and invariants, and the shared modules that its crates use.
 
-pub mod clock;
-#[cfg(feature = "runtime")]
-pub mod gather;
 pub mod invariant;
 pub mod limits;
+
 #[cfg(feature = "runtime")]
-pub mod net;
-pub mod rng;
+pub use kijabi_common::tasks;
+pub use kijabi_common::{clock, rng};
 #[cfg(feature = "runtime")]
-pub mod tasks;
+pub use kijabi_net::{conversation as net, gather};

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::{clock, rng};
+use kijabi_common::{clock, rng};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 

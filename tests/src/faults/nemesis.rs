@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 use rand::Rng as _;
 use rand::rngs::StdRng;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kijabi_proto::etcdserverpb::request_op::Request as WireOp;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use kijabi_base::clock;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_proto::etcdserverpb as pb;
 use tokio::sync::{RwLock, watch};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::RwLock;

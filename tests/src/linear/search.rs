@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 
 use super::history::{Entry, Request};
 use super::model::{Model, State};

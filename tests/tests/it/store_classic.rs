@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_client::{Client, EventType, GetOptions, WatchOptions};
-use kijabi_base::tasks::{self, Shutdown};
-use kijabi_base::{clock, rng};
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::{clock, rng};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_tests::etcd::{Kind, Member, WatchStream};

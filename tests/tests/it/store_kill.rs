@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{Client, EventType, GetOptions, WatchOptions};
-use kijabi_base::{rng, tasks};
+use kijabi_common::{rng, tasks};
 use kijabi_tests::poll;
 use kijabi_tests::process::{Program, kijabi};
 use tokio::task::JoinHandle;

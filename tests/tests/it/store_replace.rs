@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kijabi_base::{clock, tasks};
+use kijabi_common::{clock, tasks};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_tests::etcd::Client;
 use kijabi_tests::faults::{Cluster, ClusterProgram};

@@ -19,7 +19,7 @@ use kijabi_agent::pod::{Known, NodeContext, Shared};
 use kijabi_agent::runtime::Runtime;
 use kijabi_agent::runtime::cri::Cri;
 use kijabi_agent::volume::Volumes;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use serde_json::Value;
 
 pub(crate) use api::FakeApi;
@@ -77,7 +77,7 @@ impl World {
         let bound = kijabi_agent::server::Bound::bind(&config).await.unwrap();
         world.server = Some(bound.address());
         let serving = bound.serve(world.shared.clone(), world.shutdown.clone());
-        kijabi_base::tasks::spawn("server", serving);
+        kijabi_common::tasks::spawn("server", serving);
         world
     }
 
@@ -132,10 +132,10 @@ impl World {
         });
         if let Some(volumes) = &shared.volumes {
             let registry = volumes.follow_drivers(None, shutdown.clone());
-            kijabi_base::tasks::spawn("drivers", registry);
+            kijabi_common::tasks::spawn("drivers", registry);
         }
         let run = kijabi_agent::pod::run(shared.clone(), shutdown.clone());
-        let agent = kijabi_base::tasks::spawn("agent", run);
+        let agent = kijabi_common::tasks::spawn("agent", run);
         Self { folder, paths, api, runtime, shutdown, agent, shared, server: None }
     }
 
@@ -362,11 +362,11 @@ pub(crate) fn free_port() -> u16 {
 pub(crate) async fn get(ip: &str, port: u16) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    let deadline = kijabi_base::clock::now() + std::time::Duration::from_secs(20);
+    let deadline = kijabi_common::clock::now() + std::time::Duration::from_secs(20);
     let mut stream = loop {
         match tokio::net::TcpStream::connect((ip, port)).await {
             Ok(stream) => break stream,
-            Err(error) if kijabi_base::clock::now() >= deadline => panic!("{ip}:{port}: {error}"),
+            Err(error) if kijabi_common::clock::now() >= deadline => panic!("{ip}:{port}: {error}"),
             Err(_) => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
         }
     };

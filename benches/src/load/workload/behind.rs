@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb as pb;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;

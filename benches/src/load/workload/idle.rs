@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use rand::rngs::SmallRng;
 
 use super::watch::create;

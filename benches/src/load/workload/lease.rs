@@ -3,7 +3,7 @@
 //! Owns: both loads. Must not know: when they are sent. A newcomer's trap: each client keeps one
 //! lease alive on a stream of its own, as client libraries do.
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use kijabi_proto::etcdserverpb as pb;
 use prost::Message as _;
 use rand::rngs::SmallRng;

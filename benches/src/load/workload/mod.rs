@@ -17,7 +17,7 @@ mod write;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use rand::rngs::SmallRng;
 
 use super::args::{Common, Workload};

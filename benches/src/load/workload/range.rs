@@ -5,7 +5,7 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use kijabi_proto::etcdserverpb as pb;
 use rand::Rng as _;
 use rand::rngs::SmallRng;

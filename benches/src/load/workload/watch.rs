@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use rand::rngs::SmallRng;

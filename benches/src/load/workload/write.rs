@@ -4,7 +4,7 @@
 //! second has keys of its own, so that a compare that fails is an error and not a lost race.
 
 use bytes::Bytes;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kijabi_proto::etcdserverpb::request_op::Request;

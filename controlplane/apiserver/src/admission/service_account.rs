@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use serde_json::{Value, json};
 
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_meta::kinds::apiservice;
 use serde_json::{Value, json};
 

@@ -15,7 +15,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kinds::service::{needs_cluster_ip, needs_health_check_port, needs_node_ports};
 use serde_json::{Value, json};

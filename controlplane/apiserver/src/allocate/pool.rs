@@ -6,7 +6,7 @@
 // Differs from Kubernetes: node ports are one key each below /registry/ranges/servicenodeports/,
 // not one bitmap; service addresses are keys of the form that IPAddress objects have.
 
-use kijabi_base::{clock, rng};
+use kijabi_common::{clock, rng};
 use serde_json::{Value, json};
 
 use crate::status::ApiError;

@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 
 use super::pool::{Claim, Owner, Pool};
 use super::{Services, addresses_of, ports_of};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_meta::codec::{self, protobuf};
 use serde_json::{Map, Value, json};
 

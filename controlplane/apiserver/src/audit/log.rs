@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kijabi_base::clock;
+use kijabi_common::clock;
 use parking_lot::Mutex;
 
 use super::AuditConfig;

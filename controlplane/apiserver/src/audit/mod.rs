@@ -75,7 +75,13 @@ impl Asked {
         let client = client.map(|ClientAddress(address)| address.ip().to_canonical().to_string());
         sources.extend(client.filter(|client| sources.last() != Some(client)));
         let uri = uri.path_and_query().map_or("/", |one| one.as_str()).to_owned();
-        Self { id: id.to_owned(), uri, agent, sources, received_us: kijabi_base::clock::wall_us() }
+        Self {
+            id: id.to_owned(),
+            uri,
+            agent,
+            sources,
+            received_us: kijabi_common::clock::wall_us(),
+        }
     }
 }
 

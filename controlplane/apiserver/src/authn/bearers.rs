@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 
 use super::oidc;
 use super::static_tokens::StaticTokens;

@@ -20,7 +20,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
-use kijabi_base::clock;
+use kijabi_common::clock;
 
 pub use self::bearers::Bearers;
 use self::front_proxy::RequestHeaders;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use serde_json::json;
 
 use self::peers::Peers;

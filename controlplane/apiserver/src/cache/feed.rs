@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kijabi_base::tasks::Shutdown;
-use kijabi_base::{clock, rng};
+use kijabi_common::tasks::Shutdown;
+use kijabi_common::{clock, rng};
 
 use super::state::{Arrival, State};
 use super::{Entry, Progress, WatchCache, interest};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 
 use super::frames::{Framed, Frames};
 use super::node_index::NodeIndex;

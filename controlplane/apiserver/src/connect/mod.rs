@@ -18,7 +18,7 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use kijabi_meta::kind::KindRef;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -12,7 +12,7 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use serde_json::Value;
 
 use super::Connections;

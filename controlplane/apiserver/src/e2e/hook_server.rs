@@ -55,11 +55,11 @@ impl HookServer {
             answer: Arc::new(answer),
         };
         let (acceptor, own) = (acceptor(pki), server.clone());
-        kijabi_base::tasks::spawn("hook-server", async move {
+        kijabi_common::tasks::spawn("hook-server", async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let (acceptor, own) = (acceptor.clone(), own.clone());
-                kijabi_base::tasks::spawn("hook-connection", async move {
+                kijabi_common::tasks::spawn("hook-connection", async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let is_known = stream.get_ref().1.peer_certificates().is_some();
                     let service =
@@ -89,7 +89,7 @@ impl HookServer {
             Reply::Json(value) => (200, value.to_string()),
             Reply::Text(code, text) => (code, text.to_owned()),
             Reply::Echo => {
-                kijabi_base::tasks::spawn("echo", echo(upgrade));
+                kijabi_common::tasks::spawn("echo", echo(upgrade));
                 return Ok(Response::builder()
                     .status(101)
                     .header("connection", "upgrade")

@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, VARY};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 
 use crate::body;
 use crate::exchange::Response;

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, WARNING};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 
 use crate::body;
 use crate::exchange::{Response, Warnings};
@@ -25,7 +25,7 @@ pub(super) fn audit_id(headers: &HeaderMap) -> HeaderValue {
     }
     // `Uuid::new_v4` would make a system call.
     let mut random = [0; 16];
-    kijabi_base::rng::fill(&mut random);
+    kijabi_common::rng::fill(&mut random);
     let id = uuid::Builder::from_random_bytes(random).into_uuid();
     HeaderValue::from_str(&id.to_string()).expect("a uuid is plain ASCII")
 }

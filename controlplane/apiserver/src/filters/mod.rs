@@ -17,8 +17,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use http::header;
 use http::{Method, StatusCode};
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 
 use crate::audit::{Asked, Audit, Record};
 use crate::authn::Authenticator;

@@ -3,7 +3,7 @@
 //! Owns: the figures from which the seats are divided anew: the most that were wanted in a period, and what
 //! is mostly wanted, which falls slowly after a burst.
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 /// How much of the former level of demand is left after a period without any.
 const MEMORY: f64 = 0.977;
@@ -64,7 +64,7 @@ impl Demand {
 mod tests {
     use std::time::Duration;
 
-    use kijabi_base::clock;
+    use kijabi_common::clock;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -175,7 +175,7 @@ impl Drop for Turn<'_> {
 
 #[cfg(test)]
 mod tests {
-    use kijabi_base::tasks;
+    use kijabi_common::tasks;
 
     use super::*;
 

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response as HttpResponse, StatusCode};
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 
 pub(crate) use self::table::Table;
 use self::table::Turn;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 use super::demand::Demand;
 use super::hand::deal;
@@ -213,7 +213,7 @@ impl<W> Queues<W> {
 mod tests {
     use std::time::Duration;
 
-    use kijabi_base::clock;
+    use kijabi_common::clock;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
 use serde_json::{Value, json};
 

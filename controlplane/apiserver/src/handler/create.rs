@@ -5,7 +5,7 @@
 //! client gave no name of its own.
 
 use http::StatusCode;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use kijabi_meta::objectmeta;
 use serde_json::Value;
 

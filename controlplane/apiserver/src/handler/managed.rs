@@ -5,7 +5,7 @@
 //! own, so what admission set belongs to nobody.
 
 use jiff::Timestamp;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_meta::codec;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::managed::{self, Rules, Write};

@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, StatusCode, header};
-use kijabi_base::{clock, rng};
+use kijabi_common::{clock, rng};
 use kijabi_meta::kind::{Kind, KindRef};
 use serde_json::Value;
 

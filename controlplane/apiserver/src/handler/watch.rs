@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode, header};
-use kijabi_base::{clock, rng};
+use kijabi_common::{clock, rng};
 use kijabi_meta::selector::FieldTerm;
 
 use super::options::ListOptions;

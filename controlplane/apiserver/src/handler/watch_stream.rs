@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kijabi_meta::selector::FieldSelector;
 use tokio::time::{Sleep, sleep_until};
 

@@ -5,7 +5,7 @@
 //! names, namespaces and sorting.
 
 use jiff::Timestamp;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::Uri;
-use kijabi_base::rng;
+use kijabi_common::rng;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 

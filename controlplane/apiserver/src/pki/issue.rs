@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use kijabi_base::{clock, rng};
+use kijabi_common::{clock, rng};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SerialNumber,

@@ -4,7 +4,7 @@
 //! what the history holds. A newcomer's trap: the revision that is compacted is the one noted a
 //! period ago, so a client has at least one period to catch up, unless the store is nearly full.
 
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 
 use super::{Client, Key, Revision, StoreError};
 use crate::limits::{COMPACTION_PERIOD, SPACE_CHECK_PERIOD};

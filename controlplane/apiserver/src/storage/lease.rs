@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use tokio::sync::Mutex;
 
 use super::{Client, StoreError};

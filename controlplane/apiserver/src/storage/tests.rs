@@ -191,11 +191,11 @@ enum Line {
 async fn lossy_proxy(to: String, line: watch::Receiver<Line>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    kijabi_base::tasks::spawn("proxy", async move {
+    kijabi_common::tasks::spawn("proxy", async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut server = TcpStream::connect(to.trim_start_matches("http://")).await.unwrap();
             let mut line = line.clone();
-            kijabi_base::tasks::spawn("connection", async move {
+            kijabi_common::tasks::spawn("connection", async move {
                 let heard = line.clone();
                 let (mut from_client, mut to_client) = client.split();
                 let (mut from_server, mut to_server) = server.split();
@@ -230,7 +230,7 @@ async fn a_write_whose_answer_is_lost_is_not_sent_again() {
     let (lossy, direct) = (Client::connect(&[address]).unwrap(), etcd.client());
     let first = done(lossy.create(&key("a"), value("1"), 0).await.unwrap());
     line.send_replace(Line::Mute);
-    let writing = kijabi_base::tasks::spawn("write", async move {
+    let writing = kijabi_common::tasks::spawn("write", async move {
         lossy.replace(&key("a"), first, value("2"), 0).await
     });
     let second = loop {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, Limited};
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 use kijabi_meta::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 

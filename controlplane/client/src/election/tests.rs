@@ -118,7 +118,7 @@ fn candidate(
     let election =
         Election { client, namespace: "kube-system", name: "test", identity: identity_text };
     let (terms, shutdown) = (terms.clone(), shutdown.clone());
-    kijabi_base::tasks::spawn("candidate", async move {
+    kijabi_common::tasks::spawn("candidate", async move {
         let lead = |term: Shutdown| {
             let terms = terms.clone();
             async move {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use k8s_openapi::jiff::Timestamp;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 use super::{EventApi, EventType, Note};
 use crate::limits;
@@ -214,7 +214,7 @@ mod tests {
 
     fn run(api: EventApi, notes: &[(&str, &str, u64)]) -> Vec<String> {
         let mut correlator = Correlator::new(api);
-        let start = kijabi_base::clock::now();
+        let start = kijabi_common::clock::now();
         notes
             .iter()
             .map(|(object, message, second)| {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kijabi_base::clock::{self, Instant};
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::volumes::volume_of;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::clock::{self, Instant};
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt as _};
 use parking_lot::Mutex;

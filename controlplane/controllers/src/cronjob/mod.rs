@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use kijabi_base::{clock, tasks};
 use kijabi_client::time::now;
 use kijabi_client::{Key, ObjectChange, WorkQueue};
+use kijabi_common::{clock, tasks};
 
 use self::reconcile::CronJobs;
 use crate::owner::controller_of;

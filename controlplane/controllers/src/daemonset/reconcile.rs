@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kijabi_base::clock;
 use kijabi_client::events::EventType;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
+use kijabi_common::clock;
 use kube::api::{Api, PostParams};
 
 use super::plan::{Steps, View, plan};

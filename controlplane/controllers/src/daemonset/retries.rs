@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 use parking_lot::Mutex;
 
 const FIRST: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ mod tests {
     fn each_failure_doubles_the_wait() {
         let retries = Retries::default();
         let place = |node: &str| ("uid".to_owned(), 1, node.to_owned());
-        let mut now = kijabi_base::clock::now();
+        let mut now = kijabi_common::clock::now();
         assert_eq!(retries.wait(&place("a"), now), None);
         let mut waits = Vec::new();
         for _ in 0..12 {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, pin_mut};
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_common::tasks::{self, Shutdown};
 use kube::Api;
 use kube::api::{DynamicObject, ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};

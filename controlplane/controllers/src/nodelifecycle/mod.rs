@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
-use kijabi_base::clock;
 use kijabi_client::events::{EventType, Note, Recorder, reference_to};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::clock;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;

@@ -10,8 +10,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_base::clock::Instant;
 use kijabi_client::time::{millis_between, whole_seconds};
+use kijabi_common::clock::Instant;
 
 use crate::nodes::is_ready;
 
@@ -307,7 +307,7 @@ mod tests {
             serde_json::from_value(json!({"spec": {"renewTime": at(second).to_string()}})).unwrap()
         };
         let node = node("True", json!([]), false);
-        let start = kijabi_base::clock::now();
+        let start = kijabi_common::clock::now();
         let after = |known: &Heard, node: &Node, renewed: i64, second: u64| {
             let heard =
                 listen(Some(known), node, Some(&lease(renewed)), start + seconds(second), at(0));
@@ -330,7 +330,7 @@ mod tests {
             "metadata": {"name": "n", "creationTimestamp": time(0)},
             "spec": {"taints": [{"key": NOT_READY, "effect": NO_SCHEDULE}]}}))
         .unwrap();
-        let now = kijabi_base::clock::now() + seconds(100);
+        let now = kijabi_common::clock::now() + seconds(100);
         assert_eq!(listen(None, &registered, None, now, at(5)).at, now - seconds(5));
         assert_eq!(listen(None, &registered, None, now, at(-5)).at, now, "made in the future");
         assert!(plan(&registered, seconds(60), GRACE, false, at(60)).is_empty());

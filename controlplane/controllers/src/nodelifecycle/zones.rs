@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use kijabi_base::clock::Instant;
+use kijabi_common::clock::Instant;
 
 use super::plan::eviction_taint;
 use crate::nodes::is_ready;
@@ -118,7 +118,7 @@ mod tests {
                 waiting.extend((!is_ready(&node)).then_some(node));
             }
         }
-        let (start, before) = (kijabi_base::clock::now(), waiting.len());
+        let (start, before) = (kijabi_common::clock::now(), waiting.len());
         for second in (0..200).step_by(5) {
             waiting.retain(|node| !zones.admit(node, start + Duration::from_secs(second)));
         }

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kijabi_base::clock::{self, Instant};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::clock::{self, Instant};
 use kijabi_meta::quota::{Charge, Quota, Sort};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};

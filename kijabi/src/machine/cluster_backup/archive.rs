@@ -134,7 +134,7 @@ fn add(
     header.set_entry_type(tar::EntryType::Regular);
     header.set_size(bytes);
     header.set_mode(0o600);
-    header.set_mtime(kijabi_base::clock::wall_ms() / 1_000);
+    header.set_mtime(kijabi_common::clock::wall_ms() / 1_000);
     let mut from = Summed::new(from.take(bytes));
     archive.append_data(&mut header, name, &mut from)?;
     ensure!(from.bytes == bytes, "{name} became shorter while it was read");

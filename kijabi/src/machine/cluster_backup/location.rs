@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::Context as _;
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Bucket, Variables};

@@ -17,7 +17,7 @@ use anyhow::{Context as _, ensure};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};

@@ -13,10 +13,10 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::DateTime;
 use k8s_openapi::jiff::tz::TimeZone;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::election::Election;
 use kijabi_client::events::{EventApi, EventType, Note, Recorder};
 use kijabi_client::time;
+use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use prometheus::{IntCounter, IntGauge};
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use serde_json::Value;
 
 use self::checks::{Found, in_detail, in_short, name_of, violations};

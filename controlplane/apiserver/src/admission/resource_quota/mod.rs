@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use kijabi_meta::quota::{Charge, Sort};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use kijabi_base::tasks;
+use kijabi_common::tasks;
 use parking_lot::Mutex;
 use serde_json::json;
 

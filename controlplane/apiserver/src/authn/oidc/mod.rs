@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kijabi_base::clock;
+use kijabi_common::clock;
 use serde_json::Value;
 
 use self::claims::Mapping;

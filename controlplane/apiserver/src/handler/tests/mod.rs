@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt as _;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use serde_json::{Value, json};
 
 use super::Handlers;

@@ -216,7 +216,7 @@ async fn writers_that_race_lose_nothing() {
     let tasks: Vec<_> = (0..8)
         .map(|n| {
             let (api, target) = (api.clone(), target.clone());
-            kijabi_base::tasks::spawn("writer", async move {
+            kijabi_common::tasks::spawn("writer", async move {
                 let patch = json!({"data": {format!("k{n}"): "v"}});
                 assert_eq!(api.patch(&target, MERGE, patch).await.code, 200);
             })

@@ -10,7 +10,7 @@ use aes_gcm::aead::{AeadInPlace, KeyInit as _};
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockDecryptMut as _, BlockEncryptMut as _, KeyIvInit as _};
 use crypto_secretbox::XSalsa20Poly1305;
-use kijabi_base::rng;
+use kijabi_common::rng;
 
 const IV_BYTES: usize = 16;
 const TAG_BYTES: usize = 16;

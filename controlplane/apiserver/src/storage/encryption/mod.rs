@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_base::tasks::Shutdown;
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::catalogue::KINDS;
 use parking_lot::RwLock;
 

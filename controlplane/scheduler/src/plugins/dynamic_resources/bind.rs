@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::serde::de::DeserializeOwned;
-use kijabi_base::clock;
-use kijabi_base::tasks::Shutdown;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::resource_claims::{
     FINALIZER, allocation_of, consumers_of, is_protected, reserve_for,
 };
 use kijabi_client::{Cache, Key, message_of};
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher::Config;
 use kube::{Client, Resource, ResourceExt as _};

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use kijabi_base::clock::{self, Instant};
-use kijabi_base::{rng, tasks};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::{rng, tasks};
 use parking_lot::Mutex;
 use prost::Message;
 use ring::hkdf;

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_common::clock::{self, Instant};
 pub use mimalloc::MiMalloc;
 
 /// Time between two looks of a thread, at least.

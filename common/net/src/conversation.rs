@@ -89,7 +89,7 @@ mod tests {
     async fn the_last_words_arrive_though_the_other_side_talks_on() {
         let (mut client, near) = tokio::io::duplex(16);
         let (mut server, far) = tokio::io::duplex(16);
-        let relaying = crate::tasks::spawn("relay", relay(near, far));
+        let relaying = kijabi_common::tasks::spawn("relay", relay(near, far));
         let answer = vec![b'x'; 1_000];
         let serving = async {
             server.write_all(&answer).await.unwrap();

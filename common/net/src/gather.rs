@@ -189,7 +189,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::tasks;
+    use kijabi_common::tasks;
 
     /// A stream that takes a few bytes at once, and how often it was written to.
     struct Narrow(tokio::io::DuplexStream, Arc<AtomicUsize>);

@@ -7,8 +7,6 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
-use crate::limits;
-
 /// Tells everything that shares it to stop. Cloning shares; [`Shutdown::child`] can stop alone.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown(tokio_util::sync::CancellationToken);
@@ -73,8 +71,11 @@ where
     tokio::task::spawn_blocking(work)
 }
 
+/// Threads that do upkeep at the same time.
+pub const UPKEEP_THREADS_MAX: usize = 4;
+
 /// Upkeep that runs at once; more waits for its turn.
-static UPKEEP: Semaphore = Semaphore::const_new(limits::UPKEEP_THREADS_MAX);
+static UPKEEP: Semaphore = Semaphore::const_new(UPKEEP_THREADS_MAX);
 
 /// Runs `work` on a thread of its own that gets a core only when nothing else wants it much: what
 /// takes long and nobody hurries for. `None` if it panicked, or there are no threads left.

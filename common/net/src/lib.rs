@@ -1,0 +1,4 @@
+//! What listeners and clients of every role share.
+
+pub mod conversation;
+pub mod gather;
