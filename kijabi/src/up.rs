@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
-use kijabi_apiserver::pki::{Pki, write_private};
 use kijabi_apiserver::{ApiServer, Ipv4Cidr};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_pki::{Pki, write_private};
 use kijabi_server::Member;
 use kube::Api;
 use kube::api::{Patch, PatchParams};

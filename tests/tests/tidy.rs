@@ -92,7 +92,7 @@ fn crates_use_only_what_they_may() {
         ("store/machine", vec!["kijabi-disk", "kijabi-server", "kijabi-meta", "kijabi-apiserver"]),
         ("store/disk", vec!["kijabi-server", "kijabi-meta", "kijabi-apiserver", "openraft"]),
         ("store/server", vec!["kijabi-meta", "kijabi-apiserver", "kijabi-agent", "kube"]),
-        ("controlplane/credentials", vec!["kijabi-"]),
+        ("common/credentials", vec!["kijabi-"]),
         (
             "controlplane/meta",
             vec![

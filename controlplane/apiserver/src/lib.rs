@@ -40,7 +40,6 @@ pub mod nodes;
 pub mod objects;
 pub mod openapi;
 mod outbound;
-pub mod pki;
 pub mod registry;
 pub mod request;
 pub mod router;
@@ -57,4 +56,5 @@ pub mod version;
 
 pub use apiserver::{ApiServer, StartError};
 pub use config::{Config, Ipv4Cidr};
+pub use kijabi_pki as pki;
 pub use pki::{Pki, PkiOptions};

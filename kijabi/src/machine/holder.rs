@@ -9,8 +9,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context as _;
-use kijabi_apiserver::pki::write_private;
 use kijabi_common::rng;
+use kijabi_pki::write_private;
 
 const FILE: &str = "holder";
 

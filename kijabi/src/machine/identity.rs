@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_apiserver::pki::write_private;
 use kijabi_common::clock;
+use kijabi_pki::write_private;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::config::AuthInfo;
 use kube::{Api, Client};

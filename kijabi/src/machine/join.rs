@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_apiserver::pki::StorePki;
 use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
+use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 use kube::config::AuthInfo;
 use kube::{Api, Client};

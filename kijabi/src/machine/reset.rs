@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_apiserver::pki::StorePki;
+use kijabi_pki::StorePki;
 use kube::Api;
 use kube::api::DeleteParams;
 

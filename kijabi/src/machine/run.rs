@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_apiserver::ApiServer;
-use kijabi_apiserver::pki::{Pki, StorePki, write_private};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_pki::{Pki, StorePki, write_private};
 use kijabi_server::Member;
 use kijabi_server::config::TlsFiles;
 use tokio::net::TcpListener;

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::ByteString;
-use kijabi_apiserver::pki::write_private;
 use kijabi_common::rng;
+use kijabi_pki::write_private;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 /// The files that every machine of the control plane must have the same, and their names in the

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use kijabi_apiserver::pki::write_private;
+use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::cluster_backup::{Location, Variables};

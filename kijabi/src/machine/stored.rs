@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
-use kijabi_apiserver::pki::write_private;
+use kijabi_pki::write_private;
 
 use crate::up;
 

@@ -91,7 +91,7 @@ async fn apiserver(
     let server = ApiServer::start(config).await?;
     tracing::info!(address = %server.local_addr(), "the API server serves");
     if let Some(path) = &args.admin_kubeconfig {
-        kijabi_apiserver::pki::write_private(path, server.pki().admin_kubeconfig()?.as_bytes())?;
+        kijabi_pki::write_private(path, server.pki().admin_kubeconfig()?.as_bytes())?;
     }
     tokio::select! {
         () = shutdown.wait() => {

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub use files::write_private;
 pub use issue::KeyCert;
 use issue::{Authority, Usage, Wanted};
-pub(crate) use key::{KeyKind, PrivateKey, PublicKey};
+pub use key::{KeyKind, PrivateKey, PublicKey};
 pub use store::StorePki;
 
 /// Where the API server keeps the files, as they are named by kubeadm.

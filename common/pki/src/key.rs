@@ -25,10 +25,14 @@ const ED25519: &str = "1.3.101.112";
 
 /// What a key is made for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyKind {
+pub enum KeyKind {
+    /// RSA.
     Rsa,
+    /// ECDSA on P-256.
     P256,
+    /// ECDSA on P-384.
     P384,
+    /// Ed25519.
     Ed25519,
 }
 
@@ -47,17 +51,18 @@ impl KeyKind {
 
 /// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PublicKey {
-    pub(crate) kind: KeyKind,
+pub struct PublicKey {
+    /// Its algorithm.
+    pub kind: KeyKind,
     /// As certificates have it: SubjectPublicKeyInfo in DER.
-    pub(crate) info: Vec<u8>,
+    pub info: Vec<u8>,
     /// What is in it: a point, or RSA's two numbers in DER.
-    pub(crate) raw: Vec<u8>,
+    pub raw: Vec<u8>,
 }
 
 /// A private key with its public one.
 #[derive(Clone)]
-pub(crate) struct PrivateKey {
+pub struct PrivateKey {
     key: Arc<dyn rustls::sign::SigningKey>,
     public: PublicKey,
 }
@@ -91,7 +96,8 @@ impl PublicKey {
         Ok(Self { kind: kind?, info: der.to_vec(), raw: info.subject_public_key.data.to_vec() })
     }
 
-    pub(crate) fn to_pem(&self) -> String {
+    /// The key as a `PUBLIC KEY` block.
+    pub fn to_pem(&self) -> String {
         let text = STANDARD.encode(&self.info);
         let lines = text.as_bytes().chunks(PEM_LINE).map(String::from_utf8_lossy);
         let lines = lines.fold(String::new(), |all, line| all + &line + "\n");
@@ -99,7 +105,7 @@ impl PublicKey {
     }
 
     /// All keys in a text: public ones, and those of certificates and private keys.
-    pub(crate) fn all_from_pem(text: &str) -> Result<Vec<Self>, String> {
+    pub fn all_from_pem(text: &str) -> Result<Vec<Self>, String> {
         let mut found = Vec::new();
         for block in Pem::iter_from_buffer(text.as_bytes()) {
             let block = block.map_err(|error| format!("its PEM cannot be read: {error}"))?;
@@ -123,7 +129,7 @@ impl PublicKey {
 
 impl PrivateKey {
     /// The first private key in a text.
-    pub(crate) fn from_pem(text: &str) -> Result<Self, String> {
+    pub fn from_pem(text: &str) -> Result<Self, String> {
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
             .map_err(|error| format!("there is no private key that can be read: {error}"))?;
         Self::from_der(&key)
@@ -149,12 +155,13 @@ impl PrivateKey {
         Ok(Self { key, public })
     }
 
-    pub(crate) fn public(&self) -> &PublicKey {
+    /// The public half.
+    pub fn public(&self) -> &PublicKey {
         &self.public
     }
 
     /// Signs with SHA-256, or SHA-384 for P-384. Signatures of ECDSA are in DER.
-    pub(crate) fn signature(&self, message: &[u8]) -> Option<Vec<u8>> {
+    pub fn signature(&self, message: &[u8]) -> Option<Vec<u8>> {
         let signer = self.key.choose_scheme(&[self.public.kind.scheme()])?;
         signer.sign(message).ok()
     }
@@ -184,7 +191,16 @@ impl rcgen::SigningKey for PrivateKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::openssl;
+
+    /// What openssl prints for these arguments; `key.pem` among them has the text `key`.
+    fn openssl(arguments: &str, key: &str) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("key.pem"), key).unwrap();
+        let mut command = std::process::Command::new("openssl");
+        let done = command.args(arguments.split_whitespace()).current_dir(&dir).output().unwrap();
+        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        String::from_utf8(done.stdout).unwrap()
+    }
 
     #[test]
     fn keys_are_read_in_each_form() {
