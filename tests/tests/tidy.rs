@@ -62,7 +62,8 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
 fn the_pure_crates_use_nothing_that_touches_the_world() {
     let impure =
         ["tokio", "tonic", "openraft", "rocksdb", "hyper", "kube", "rand", "rustix", "ring"];
-    for folder in ["store/machine", "controlplane/meta"] {
+    for folder in ["store/machine", "controlplane/model", "controlplane/cel", "controlplane/kinds"]
+    {
         let used = dependencies(folder);
         for name in impure {
             assert!(!used.contains(name), "{folder} is pure but depends on {name}");
@@ -87,16 +88,18 @@ fn the_pure_crates_use_nothing_that_touches_the_world() {
 #[test]
 fn crates_use_only_what_they_may() {
     let may_not = [
-        ("store/base", vec!["kijabi-"]),
+        ("common/base", vec!["kijabi-"]),
+        ("controlplane/model", vec!["kijabi-"]),
+        ("controlplane/cel", vec!["kijabi-meta", "kijabi-common"]),
         ("proto", vec!["kijabi-"]),
         ("store/machine", vec!["kijabi-disk", "kijabi-server", "kijabi-meta", "kijabi-apiserver"]),
         ("store/disk", vec!["kijabi-server", "kijabi-meta", "kijabi-apiserver", "openraft"]),
         ("store/server", vec!["kijabi-meta", "kijabi-apiserver", "kijabi-agent", "kube"]),
         ("common/credentials", vec!["kijabi-"]),
         (
-            "controlplane/meta",
+            "controlplane/kinds",
             vec![
-                "kijabi-base",
+                "kijabi-common",
                 "kijabi-proto",
                 "kijabi-client",
                 "kijabi-apiserver",
@@ -107,8 +110,14 @@ fn crates_use_only_what_they_may() {
             "controlplane/apiserver",
             vec!["kijabi-server", "kijabi-disk", "kijabi-machine", "kube", "rocksdb"],
         ),
-        ("controlplane/controllers", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"]),
-        ("controlplane/scheduler", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto"]),
+        (
+            "controlplane/controllers",
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+        ),
+        (
+            "controlplane/scheduler",
+            vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
+        ),
         (
             "controlplane/ingress",
             vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kijabi_meta::codec::protobuf;
-use kijabi_meta::schema::type_of_kind;
+use kijabi_model::codec::protobuf;
+use kijabi_model::schema::type_of_kind;
 use kijabi_proto::etcdserverpb::PutRequest;
 use kijabi_tests::etcd::{Kind, Member};
 use kijabi_tests::lab::Lab;

@@ -9,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kijabi_meta::quantity::{Format, Quantity};
+use kijabi_model::quantity::{Format, Quantity};
 
 use super::replicas::{
     Aim, PodValues, Present, Proposal, for_pods, for_share, for_total, requests,

@@ -12,7 +12,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::whole_seconds;
-use kijabi_meta::quantity::Quantity;
+use kijabi_model::quantity::Quantity;
 
 use super::behavior::{Bounds, History};
 use super::metric::{Asked, Failed, Measured, ask};

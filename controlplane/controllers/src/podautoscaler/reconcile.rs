@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, message_of};
-use kijabi_meta::selector::LabelSelector;
+use kijabi_model::selector::LabelSelector;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use kube::core::GroupVersionKind;

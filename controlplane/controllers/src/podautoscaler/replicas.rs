@@ -10,7 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
-use kijabi_meta::quantity::Quantity;
+use kijabi_model::quantity::Quantity;
 
 use crate::pods::{condition, is_ready, phase_of};
 

@@ -15,7 +15,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock::{self, Instant};
-use kijabi_meta::quota::{Charge, Quota, Sort};
+use kijabi_model::quota::{Charge, Quota, Sort};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use parking_lot::Mutex;

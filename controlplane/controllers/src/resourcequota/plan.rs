@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kijabi_meta::quantity::{Format, Quantity};
-use kijabi_meta::quota::{Amounts, Charge, Quota, Sort, sum, to_map};
+use kijabi_model::quantity::{Format, Quantity};
+use kijabi_model::quota::{Amounts, Charge, Quota, Sort, sum, to_map};
 use serde_json::{Value, json};
 
 // Differs from Kubernetes: there, what is seen is believed at once, so that a quota can be overrun by what
@@ -87,7 +87,7 @@ pub(super) fn plan(quota: &Quota, counted: &Amounts, quiet: Duration) -> StatusU
 
 #[cfg(test)]
 mod tests {
-    use kijabi_meta::quota::amounts;
+    use kijabi_model::quota::amounts;
 
     use super::*;
 

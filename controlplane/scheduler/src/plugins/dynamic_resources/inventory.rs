@@ -8,10 +8,10 @@ use k8s_openapi::api::resource::v1::{
     self as api, AllocationResult, Counter, DeviceAttribute, DeviceClass, ResourceClaim,
     ResourceSlice,
 };
+use kijabi_cel::DeviceInput;
 use kijabi_client::Key;
 use kijabi_client::quantity::parse_nanos;
 use kijabi_client::resource_claims::allocation_of;
-use kijabi_meta::cel::DeviceInput;
 
 use crate::node::Node;
 use crate::selector::NodeSelector;

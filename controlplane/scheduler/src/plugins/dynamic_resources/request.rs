@@ -5,8 +5,8 @@ use std::sync::Arc;
 use k8s_openapi::api::resource::v1::{
     DeviceClass, DeviceTaint, DeviceToleration, ExactDeviceRequest, ResourceClaim,
 };
+use kijabi_cel::DeviceSelector;
 use kijabi_client::Key;
-use kijabi_meta::cel::DeviceSelector;
 
 use super::inventory::{Device, Devices};
 

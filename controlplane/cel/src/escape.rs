@@ -1,0 +1,97 @@
+//! How a property whose name is no name in an expression is named there: `a-b` is `a__dash__b`.
+//!
+//! Owns: both ways between the names.
+
+use super::parser::RESERVED;
+
+const MARKS: [(&str, &str); 4] =
+    [("__", "underscores"), (".", "dot"), ("-", "dash"), ("/", "slash")];
+
+fn is_reserved(name: &str) -> bool {
+    RESERVED.contains(&name) || matches!(name, "true" | "false" | "null" | "in")
+}
+
+/// Whether a variable may have this name.
+pub fn is_identifier(name: &str) -> bool {
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    name.bytes().all(is_part)
+        && !name.starts_with(|letter: char| letter.is_ascii_digit())
+        && !name.is_empty()
+        && !is_reserved(name)
+}
+
+/// The name in expressions, or `None` if there is none.
+pub fn escape(property: &str) -> Option<String> {
+    if property.is_empty() || property.starts_with(|letter: char| letter.is_ascii_digit()) {
+        return None;
+    }
+    if is_reserved(property) {
+        return Some(format!("__{property}__"));
+    }
+    let mut out = String::with_capacity(property.len());
+    let mut rest = property;
+    while let Some(letter) = rest.chars().next() {
+        if let Some((plain, word)) = MARKS.iter().find(|(plain, _)| rest.starts_with(plain)) {
+            out.extend(["__", word, "__"]);
+            rest = &rest[plain.len()..];
+        } else if letter.is_ascii_alphanumeric() || letter == '_' {
+            out.push(letter);
+            rest = &rest[1..];
+        } else {
+            return None;
+        }
+    }
+    Some(out)
+}
+
+/// The property that a name in an expression means, or `None` if none can have it.
+pub(super) fn unescape(name: &str) -> Option<String> {
+    let mut out = String::with_capacity(name.len());
+    let mut rest = name;
+    while let Some((before, after)) = rest.split_once("__") {
+        // What stands between two such signs is a word, if it has no sign itself.
+        let Some(end) = after.find('_').filter(|end| *end > 0 && after[*end..].starts_with("__"))
+        else {
+            let at = before.len() + 1;
+            out.push_str(&rest[..at]);
+            rest = &rest[at..];
+            continue;
+        };
+        let word = &after[..end];
+        out.push_str(before);
+        match MARKS.iter().find(|(_, one)| *one == word) {
+            Some((plain, _)) => out.push_str(plain),
+            None if is_reserved(word) && name.len() == word.len() + 4 => out.push_str(word),
+            None => return None,
+        }
+        rest = &after[end + 2..];
+    }
+    out.push_str(rest);
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_go_both_ways() {
+        for (property, name) in [
+            ("plain", "plain"),
+            ("a_b", "a_b"),
+            ("a-b", "a__dash__b"),
+            ("a.b/c", "a__dot__b__slash__c"),
+            ("a__b", "a__underscores__b"),
+            ("namespace", "__namespace__"),
+            ("namespaces", "namespaces"),
+            ("_", "_"),
+        ] {
+            assert_eq!(escape(property).as_deref(), Some(name));
+            assert_eq!(unescape(name).as_deref(), Some(property));
+        }
+        for odd in ["", "1a", "a b", "ä"] {
+            assert_eq!(escape(odd), None, "{odd}");
+        }
+        assert_eq!(unescape("a__nothing__b"), None);
+    }
+}

@@ -1,0 +1,173 @@
+//! The Common Expression Language as Kubernetes has it: rules of custom resources, admission policies and
+//! match conditions are written in it.
+//!
+//! Owns: the language with Kubernetes' libraries, from a text to a program and its values. Must not know:
+//! where expressions stand and what their results mean. A newcomer's trap: the same expression has two
+//! costs, the most that it may come to, by which it is accepted, and what it came to, by which it is
+//! stopped; both are Kubernetes' own measure.
+
+mod check;
+mod collection;
+mod cost;
+mod data;
+mod device;
+mod escape;
+mod estimate;
+mod eval;
+mod functions;
+mod issues;
+mod lexer;
+mod library;
+mod lint;
+mod macros;
+mod meter;
+mod parser;
+mod shape;
+mod span;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod time;
+mod types;
+mod value;
+
+pub use check::Environment;
+pub use collection::{Key, List, Map};
+pub use device::{DeviceInput, DeviceSelector};
+pub use escape::escape;
+pub use escape::is_identifier;
+pub use eval::Scope;
+pub use library::access::{Access, Authorizer, Decision, Question};
+pub use library::formats::Format;
+pub use library::semver::Version;
+pub use library::url::Url;
+pub use meter::{CALL_MAX, Fault, Meter};
+pub use shape::{Object, Shape};
+pub use time::Moment;
+pub use types::Type;
+pub use value::{Outcome, Text, Value};
+
+use kijabi_model::structural::compile as compile_pattern;
+use library::is_conversion;
+use syntax::{Expr, Node};
+
+/// An expression that can be evaluated.
+#[derive(Clone, Debug)]
+pub struct Program {
+    expr: Expr,
+    result: Type,
+    cost_max: u64,
+    variables: Vec<syntax::Name>,
+}
+
+/// Why a text is no program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The text is wrong; the errors show where.
+    Wrong(String),
+    /// It would fail each time, such as `int('x')`.
+    Hopeless(String),
+}
+
+impl Program {
+    /// How deep an evaluation goes down.
+    pub fn depth(&self) -> usize {
+        self.expr.depth
+    }
+
+    /// Compiles an expression. `root` is what `self` looks like, from which the cost is estimated.
+    pub fn new(
+        source: &str,
+        environment: &Environment,
+        root: Option<&Shape>,
+    ) -> Result<Self, Refusal> {
+        let letters: Vec<char> = source.chars().collect();
+        let wrong = |issues: issues::Issues| Refusal::Wrong(issues.shown(&letters));
+        let mut expr = parser::parse(&letters).map_err(wrong)?;
+        let result = check::check(&mut expr, environment).map_err(wrong)?;
+        let issues = lint::lint(&expr);
+        if !issues.is_empty() {
+            return Err(wrong(issues));
+        }
+        let cost_max = root.map_or(0, |root| estimate::most(&expr, root));
+        let mut variables = Vec::new();
+        names(&expr, &mut variables);
+        prepare(&mut expr).map_err(|why| Refusal::Hopeless(why.to_string()))?;
+        Ok(Self { expr, result, cost_max, variables })
+    }
+
+    /// Keeps no more of the result's type than `ty`.
+    pub fn forget_result(&mut self, ty: Type) {
+        self.result = ty;
+    }
+
+    /// The type of its values.
+    pub fn result(&self) -> &Type {
+        &self.result
+    }
+
+    /// The most that an evaluation may cost.
+    pub fn cost_max(&self) -> u64 {
+        self.cost_max
+    }
+
+    /// Whether it names a variable.
+    pub fn uses(&self, variable: &str) -> bool {
+        self.variables.iter().any(|one| **one == *variable)
+    }
+
+    /// Which of the objects that it makes have the name of another place than theirs.
+    pub fn misnamed(&self) -> Option<String> {
+        lint::misnamed(&self.expr)
+    }
+
+    /// Evaluates it.
+    pub fn run<'a>(&self, scope: &dyn Scope<'a>, meter: &mut Meter) -> Outcome<'a> {
+        eval::Evaluator { scope, locals: Vec::new(), meter }.eval(&self.expr)
+    }
+}
+
+fn names(expr: &Expr, found: &mut Vec<syntax::Name>) {
+    if let Node::Ident(name) = &expr.node
+        && !found.contains(name)
+    {
+        found.push(name.clone());
+    }
+    expr.node.parts().into_iter().for_each(|part| names(part, found));
+}
+
+/// Does beforehand what needs no variables: constant lists, conversions of constants, patterns.
+fn prepare(expr: &mut Expr) -> Result<(), Fault> {
+    // Types are for the checks, and may hold on to much.
+    expr.ty = Type::Dyn;
+    for part in expr.node.parts_mut() {
+        prepare(part)?;
+    }
+    let is_constant = |expr: &Expr| matches!(expr.node, Node::Literal(_));
+    match &mut expr.node {
+        Node::List(items)
+            if items.iter().all(|one| !one.is_optional && is_constant(&one.value)) => {}
+        Node::Map(entries)
+            if entries.iter().all(|one| {
+                !one.is_optional && is_constant(&one.key) && is_constant(&one.value)
+            }) => {}
+        Node::Call(call) if matches!(call.function.as_ref(), "matches" | "find" | "findAll") => {
+            if let Some(Node::Literal(Value::Text(pattern))) = call.args.get(1).map(|one| &one.node)
+            {
+                let compiled = compile_pattern(pattern);
+                // Differs from Kubernetes: what is wrong with a pattern is not said.
+                let text = || format!("error parsing regexp: `{}`", &**pattern);
+                call.pattern = Some(compiled.map_err(|_| Fault::Failed(text().into()))?);
+            }
+            return Ok(());
+        }
+        Node::Call(call) if is_conversion(&call.function) && call.args.iter().all(is_constant) => {}
+        _ => return Ok(()),
+    }
+    let mut meter = Meter::new(CALL_MAX);
+    let nothing: [(&str, Value<'static>); 0] = [];
+    let value =
+        eval::Evaluator { scope: &nothing, locals: Vec::new(), meter: &mut meter }.eval(expr)?;
+    expr.node = Node::Literal(value);
+    Ok(())
+}

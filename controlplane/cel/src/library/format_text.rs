@@ -1,0 +1,296 @@
+//! `'%s of %d'.format([…])`.
+//!
+//! Owns: what each clause takes and writes. The checker asks the same of constant formats beforehand.
+
+use std::fmt::Write as _;
+
+use super::super::collection::{List, Map};
+use super::super::cost::Cost::Format;
+use super::super::functions::{Context, Definition};
+use super::super::meter::{Fault, Meter};
+use super::super::value::{Outcome, Value};
+use super::convert::text_of;
+use kijabi_model::field::go_quoted;
+
+pub(super) const TABLE: &[Definition] =
+    &[("format", format, &[("string.(list(dyn)) string", Format)])];
+
+/// Digits behind the point unless the clause says otherwise.
+const DIGITS: usize = 6;
+
+/// A part of a format.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in super::super) enum Clause<'t> {
+    Plain(&'t str),
+    /// The letter of a clause for the next argument, and its digits behind the point.
+    Value(char, usize),
+}
+
+impl Clause<'_> {
+    /// What is wrong with a type of argument here, if it is known to be wrong.
+    pub(in super::super) fn objection(letter: char, kind: &str) -> Option<String> {
+        let is_fine = |all: &[&str]| all.contains(&kind) || kind == "dyn";
+        let text = match letter {
+            'd' if !is_fine(&["int", "uint"]) => "decimal clause can only be used on integers",
+            'f' if !is_fine(&["double", "string"]) => {
+                "fixed-point clause can only be used on doubles"
+            }
+            'e' if !is_fine(&["double", "string"]) => {
+                "scientific clause can only be used on doubles"
+            }
+            'b' if !is_fine(&["int", "uint", "bool"]) => {
+                "only integers and bools can be formatted as binary"
+            }
+            'x' | 'X' if !is_fine(&["int", "uint", "string", "bytes"]) => {
+                "only integers, byte buffers, and strings can be formatted as hex"
+            }
+            'o' if !is_fine(&["int", "uint"]) => "octal clause can only be used on integers",
+            _ => return None,
+        };
+        Some(format!("error during formatting: {text}, was given {kind}"))
+    }
+}
+
+/// The parts of a format, up to the first that is wrong.
+pub(in super::super) fn clauses(
+    format: &str,
+) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
+    let mut rest = format;
+    std::iter::from_fn(move || {
+        let end = rest.find('%').unwrap_or(rest.len());
+        if end > 0 {
+            let (plain, after) = rest.split_at(end);
+            rest = after;
+            return Some(Ok(Clause::Plain(plain)));
+        }
+        let after = rest.strip_prefix('%')?;
+        let wrong = |text: String| Some(Err(format!("could not parse formatting clause: {text}")));
+        let (digits, after) = match after.strip_prefix('.') {
+            None => (DIGITS, after),
+            Some(after) => {
+                let end = after.bytes().take_while(u8::is_ascii_digit).count();
+                let (digits, after) = after.split_at(end);
+                match digits.parse::<u16>() {
+                    Ok(digits) => (usize::from(digits), after),
+                    Err(why) => {
+                        rest = "";
+                        let text = format!("error while converting precision to integer: {why}");
+                        return wrong(format!("error while parsing precision: {text}"));
+                    }
+                }
+            }
+        };
+        let letter = after.chars().next();
+        rest = letter.map_or("", |letter| &after[letter.len_utf8()..]);
+        match letter {
+            None => Some(Err("unexpected end of string".into())),
+            Some('%') => Some(Ok(Clause::Plain("%"))),
+            Some(letter @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
+                Some(Ok(Clause::Value(letter, digits)))
+            }
+            Some(letter) => {
+                rest = "";
+                wrong(format!("unrecognized formatting clause \"{letter}\""))
+            }
+        }
+    })
+}
+
+fn format<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+    let [Value::Text(format), Value::List(list)] = args else { return Err(Fault::no_overload()) };
+    let mut out = String::new();
+    let mut at = 0;
+    for clause in clauses(format) {
+        let before = out.len();
+        match clause.map_err(Fault::new)? {
+            Clause::Plain(text) => out.push_str(text),
+            Clause::Value(letter, digits) => {
+                let value =
+                    list.get(at).ok_or_else(|| Fault::new(format!("index {at} out of range")))?;
+                context.meter.work(digits)?;
+                one(&mut out, letter, digits, &value?, context.meter)?;
+                at += 1;
+            }
+        }
+        context.meter.work(out.len() - before)?;
+    }
+    Ok(out.into())
+}
+
+fn kind<'t>(value: &'t Value<'_>) -> &'t str {
+    value.type_name()
+}
+
+fn one(
+    out: &mut String,
+    letter: char,
+    digits: usize,
+    value: &Value<'_>,
+    meter: &mut Meter,
+) -> Result<(), Fault> {
+    if let Some(text) = Clause::objection(letter, kind(value)) {
+        return Err(Fault::new(text));
+    }
+    let text = match (letter, value) {
+        ('f' | 'e', value) => {
+            let number = match value {
+                Value::Double(number) => *number,
+                Value::Text(text) => match &**text {
+                    "NaN" => f64::NAN,
+                    "Infinity" => f64::INFINITY,
+                    "-Infinity" => f64::NEG_INFINITY,
+                    _ => {
+                        let what = if letter == 'f' { "fixed-point" } else { "scientific" };
+                        let text =
+                            format!("{what} clause can only be used on doubles, was given string");
+                        return Err(Fault::new(format!("error during formatting: {text}")));
+                    }
+                },
+                _ => return Err(Fault::no_overload()),
+            };
+            if letter == 'f' { fixed(number, digits) } else { scientific(number, digits) }
+        }
+        ('b', Value::Bool(value)) => u8::from(*value).to_string(),
+        ('b', value) => radix(value, |one| format!("{one:b}")),
+        ('o', value) => radix(value, |one| format!("{one:o}")),
+        ('x' | 'X', Value::Text(text)) => hex(text.as_bytes(), letter),
+        ('x' | 'X', Value::Bytes(bytes)) => hex(bytes, letter),
+        ('x', value) => radix(value, |one| format!("{one:x}")),
+        ('X', value) => radix(value, |one| format!("{one:X}")),
+        (_, value) => return plain(out, value, meter),
+    };
+    out.push_str(&text);
+    Ok(())
+}
+
+fn radix(value: &Value<'_>, write: fn(u64) -> String) -> String {
+    match value {
+        Value::Int(value) if *value < 0 => format!("-{}", write(value.unsigned_abs())),
+        Value::Int(value) => write(value.unsigned_abs()),
+        Value::Uint(value) => write(*value),
+        _ => String::new(),
+    }
+}
+
+fn hex(bytes: &[u8], letter: char) -> String {
+    let mut out = String::with_capacity(bytes.len() * 2);
+    for byte in bytes {
+        let _ = if letter == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
+    }
+    out
+}
+
+fn odd(number: f64) -> Option<String> {
+    if number.is_nan() {
+        return Some("NaN".into());
+    }
+    number.is_infinite().then(|| if number > 0.0 { "∞".into() } else { "-∞".into() })
+}
+
+/// A number with commas between thousands, as it is written in English.
+fn fixed(number: f64, digits: usize) -> String {
+    if let Some(odd) = odd(number) {
+        return odd;
+    }
+    let plain = format!("{:.digits$}", number.abs());
+    let (whole, fraction) = plain.split_at(plain.find('.').unwrap_or(plain.len()));
+    let mut out = String::from(if number.is_sign_negative() { "-" } else { "" });
+    for (at, digit) in whole.chars().enumerate() {
+        if at > 0 && (whole.len() - at) % 3 == 0 {
+            out.push(',');
+        }
+        out.push(digit);
+    }
+    out + fraction
+}
+
+/// A number with its exponent raised.
+fn scientific(number: f64, digits: usize) -> String {
+    if let Some(odd) = odd(number) {
+        return odd;
+    }
+    let plain = format!("{number:.digits$e}");
+    let (digits, exponent) = plain.split_once('e').unwrap_or((&plain, "0"));
+    let raised = |digit: char| match digit {
+        '-' => '⁻',
+        digit => ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹']
+            [digit.to_digit(10).unwrap_or(0) as usize],
+    };
+    let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |rest| ("-", rest));
+    let exponent: String = format!("{sign}{exponent:0>2}").chars().map(raised).collect();
+    format!("{digits}×10{exponent}")
+}
+
+/// What `%s` writes.
+fn plain(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), Fault> {
+    meter.work(1)?;
+    match value {
+        Value::Text(text) => out.push_str(text),
+        Value::Bytes(bytes) => out.push_str(&String::from_utf8_lossy(bytes)),
+        Value::List(list) => write_list(out, list, meter)?,
+        Value::Map(map) => write_map(out, map, meter)?,
+        other => match text_of(other) {
+            Some(text) => out.push_str(&text),
+            None => {
+                let text = format!(
+                    "error during formatting: string clause can only be used on strings, bools, \
+                     bytes, ints, doubles, maps, lists, types, durations, and timestamps, was given {}",
+                    kind(value)
+                );
+                return Err(Fault::new(text));
+            }
+        },
+    }
+    Ok(())
+}
+
+/// What a value is written as inside of lists and maps.
+fn inner(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), Fault> {
+    let before = out.len();
+    match value {
+        Value::Text(text) => out.push_str(&go_quoted(text)),
+        Value::Bytes(bytes) => {
+            out.push('b');
+            out.push_str(&go_quoted(&String::from_utf8_lossy(bytes)));
+        }
+        Value::Double(number) => {
+            let _ = write!(out, "{number:.DIGITS$}");
+        }
+        Value::Timestamp(at) => {
+            let _ = write!(out, "timestamp(\"{at}\")");
+        }
+        Value::Duration(_) => {
+            let _ = write!(out, "duration({:?})", text_of(value).unwrap_or_default());
+        }
+        other => plain(out, other, meter)?,
+    }
+    meter.work(out.len() - before)
+}
+
+fn write_list(out: &mut String, list: &List<'_>, meter: &mut Meter) -> Result<(), Fault> {
+    out.push('[');
+    for (at, item) in list.iter().enumerate() {
+        if at > 0 {
+            out.push_str(", ");
+        }
+        inner(out, &item?, meter)?;
+    }
+    out.push(']');
+    Ok(())
+}
+
+fn write_map(out: &mut String, map: &Map<'_>, meter: &mut Meter) -> Result<(), Fault> {
+    let mut entries = Vec::new();
+    for key in map.keys() {
+        let mut text = String::new();
+        inner(&mut text, &key, meter)?;
+        text.push(':');
+        inner(&mut text, &map.find(&key).transpose()?.unwrap_or(Value::Null), meter)?;
+        entries.push(text);
+    }
+    entries.sort();
+    out.push('{');
+    out.push_str(&entries.join(", "));
+    out.push('}');
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! What evaluations cost, and when they are stopped.
+//!
+//! Owns: both counts. The cost is Kubernetes' own measure, which users find in its errors. It says
+//! little of the work that some operations are, so that is counted beside it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use regex::Regex;
+
+use kijabi_model::structural::{PATTERN_BYTES_MAX, compile_within};
+
+/// What one evaluation may cost.
+pub const CALL_MAX: u64 = 1_000_000;
+/// Steps and bytes of one evaluation, some tenths of a second.
+// Differs from Kubernetes: it counts only the cost.
+const WORK_MAX: usize = 64 << 20;
+
+/// Bytes that most patterns take when they are compiled; each compilation counts for as much work.
+const PATTERN_BYTES: usize = 64 << 10;
+
+/// Why there is no value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The expression cannot be evaluated with these values.
+    Failed(Arc<str>),
+    /// It costs too much.
+    TooCostly,
+}
+
+impl Fault {
+    pub(super) fn new(text: impl Into<Arc<str>>) -> Self {
+        Self::Failed(text.into())
+    }
+
+    pub(super) fn no_overload() -> Self {
+        Self::new("no such overload")
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failed(text) => f.write_str(text),
+            Self::TooCostly => f.write_str("operation cancelled: actual cost limit exceeded"),
+        }
+    }
+}
+
+/// Counts one evaluation.
+#[derive(Debug)]
+pub struct Meter {
+    cost: u64,
+    cost_max: u64,
+    work: usize,
+    /// The pattern that was compiled last: a loop mostly has the same one in each round.
+    pattern: Option<(Box<str>, Regex)>,
+}
+
+impl Meter {
+    /// The larger of the cost and the work so far, in units of cost.
+    pub(super) fn effort(&self) -> u64 {
+        self.cost.max(self.work as u64 / (WORK_MAX as u64 / CALL_MAX))
+    }
+
+    /// An evaluation that may cost `cost_max`.
+    pub fn new(cost_max: u64) -> Self {
+        Self { cost: 0, cost_max, work: 0, pattern: None }
+    }
+
+    /// What it has cost so far.
+    pub fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    /// Adds `cost`, and fails once the budget is spent.
+    pub fn charge(&mut self, cost: u64) -> Result<(), Fault> {
+        self.cost = self.cost.saturating_add(cost);
+        if self.cost > self.cost_max { Err(Fault::TooCostly) } else { Ok(()) }
+    }
+
+    /// Counts steps to be done or bytes to be taken.
+    pub(super) fn work(&mut self, steps: usize) -> Result<(), Fault> {
+        self.work = self.work.saturating_add(steps);
+        if self.work > WORK_MAX { Err(Fault::TooCostly) } else { Ok(()) }
+    }
+
+    /// Compiles a pattern that is only known now.
+    pub(super) fn compile(&mut self, pattern: &str) -> Result<&Regex, Fault> {
+        let last = self.pattern.take().filter(|(last, _)| **last == *pattern);
+        let compiled = match last {
+            Some((_, compiled)) => compiled,
+            None => self.compile_anew(pattern)?,
+        };
+        Ok(&self.pattern.insert((pattern.into(), compiled)).1)
+    }
+
+    fn compile_anew(&mut self, pattern: &str) -> Result<Regex, Fault> {
+        self.work(pattern.len() + PATTERN_BYTES)?;
+        let mut compiled = compile_within(pattern, PATTERN_BYTES);
+        if matches!(compiled, Err(regex::Error::CompiledTooBig(_))) {
+            self.work(PATTERN_BYTES_MAX * 4)?;
+            compiled = compile_within(pattern, PATTERN_BYTES_MAX);
+        }
+        compiled.map_err(|_| Fault::new(format!("error parsing regexp: `{pattern}`")))
+    }
+}

@@ -1,0 +1,383 @@
+//! Kinds that CustomResourceDefinitions make, by the schema they bring.
+//!
+//! Owns: the rules of custom resources: what a schema takes away, adds and refuses, columns, scales. A
+//! stored object is always shown through the schema of today, which may have changed since.
+
+pub(crate) mod check;
+pub mod conversion;
+pub mod definition;
+mod invariants;
+mod names;
+pub mod old_form;
+mod path;
+pub(crate) mod prune;
+pub(crate) mod rules;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trail;
+
+use std::sync::{Arc, OnceLock};
+
+use jiff::Timestamp;
+pub(crate) use kijabi_model::structural::{self as schema, format};
+use serde_json::{Value, json};
+
+use crate::field::{FieldError, Reason};
+use crate::kind::Strategy;
+use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if, same};
+use crate::kinds::show;
+use crate::objectmeta;
+use conversion::Conversion;
+use path::{Part, Plain};
+use rules::Rules;
+use schema::Schema;
+
+/// What a definition says of a kind in one version.
+#[derive(Debug)]
+pub struct Custom {
+    version: Arc<Form>,
+    /// The version whose form is stored.
+    stored: Arc<Form>,
+    list_kind: String,
+    has_status: bool,
+    scale: Option<Scale>,
+    columns: Vec<Column>,
+    /// The fields that objects of this version can be selected by.
+    selectable: Vec<&'static str>,
+    /// The same for all versions: what caches keep.
+    indexed: Vec<&'static str>,
+    is_terminating: bool,
+    uid: String,
+    conversion: Option<Conversion>,
+}
+
+/// One version of a definition.
+#[derive(Debug)]
+struct Form {
+    api_version: String,
+    source: Value,
+    schema: Schema,
+    /// Compiled when the first object comes.
+    rules: OnceLock<Option<Rules>>,
+}
+
+/// Where replicas stand in the objects of a kind.
+#[derive(Clone, Debug)]
+pub struct Scale {
+    spec: String,
+    status: String,
+    selector: String,
+}
+
+#[derive(Debug)]
+struct Column {
+    name: String,
+    kind: String,
+    format: String,
+    description: String,
+    priority: i64,
+    path: Vec<Part>,
+}
+
+impl Custom {
+    /// Removes what the schema does not name; says what that was, for strict clients.
+    pub fn prune(&self, object: &mut Value) -> Vec<String> {
+        let gone = prune::prune(object, &self.version.schema);
+        gone.into_iter().map(|path| format!("unknown field {path:?}")).collect()
+    }
+
+    /// The schema as the definition has it, for merging and for OpenAPI.
+    pub fn schema(&self) -> &Value {
+        &self.version.source
+    }
+
+    /// The kind of lists.
+    pub fn list_kind(&self) -> &str {
+        &self.list_kind
+    }
+
+    /// The `apiVersion` of stored objects.
+    pub fn stored_api_version(&self) -> &str {
+        &self.stored.api_version
+    }
+
+    /// The webhook between the versions, if there is one.
+    pub fn conversion(&self) -> Option<&Conversion> {
+        self.conversion.as_ref()
+    }
+
+    /// Whether the definition is being deleted, so that no new objects are taken.
+    pub fn is_terminating(&self) -> bool {
+        self.is_terminating
+    }
+
+    /// Changes when a cache of the kind's objects is to be made anew.
+    pub fn cache_identity(&self) -> String {
+        format!("{}/{}", self.uid, self.indexed.join(","))
+    }
+
+    /// Where replicas stand, if there is a `/scale`.
+    pub fn scale(&self) -> Option<&Scale> {
+        self.scale.as_ref()
+    }
+
+    /// The columns of a table, as clients get them.
+    pub fn column_definitions(&self) -> Value {
+        let name = &crate::kinds::table::NAME;
+        let first = json!({"name": name.name, "type": name.kind, "format": name.format,
+            "description": name.description, "priority": 0});
+        let others = self.columns.iter().map(|one| {
+            json!({"name": one.name, "type": one.kind, "format": one.format,
+                "description": one.description, "priority": one.priority})
+        });
+        std::iter::once(first).chain(others).collect()
+    }
+
+    fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let schema = &self.version.schema;
+        let mut errors = check::check(schema, object, old, "");
+        if let Some(scale) = &self.scale {
+            errors.extend(scale.spec_errors(object));
+            errors.extend(scale.status_errors(object));
+        }
+        errors.extend(invariants::embedded(schema, object));
+        errors.extend(self.repetitions(object, old));
+        self.check_rules(&mut errors, object, old);
+        errors
+    }
+
+    /// Rules look only at what has the right form.
+    fn check_rules(&self, errors: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
+        let rules = self.version.rules.get_or_init(|| Rules::of(&self.version.schema));
+        let Some(rules) = rules else { return };
+        let is_blocking = |error: &FieldError| {
+            matches!(
+                error.reason,
+                Reason::NotSupported
+                    | Reason::Required
+                    | Reason::TooLong
+                    | Reason::TooMany
+                    | Reason::TypeInvalid
+            )
+        };
+        if errors.iter().any(is_blocking) {
+            let text = "some validation rules were not checked because the object was invalid; \
+                        correct the existing errors to complete validation";
+            errors.push(FieldError::invalid("<nil>", &Value::Null, text));
+        } else {
+            errors.extend(rules.check(object, old));
+        }
+    }
+
+    /// Repeated items, unless there were some before.
+    fn repetitions(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let schema = &self.version.schema;
+        let found = invariants::repetitions(schema, object);
+        let were_there = || old.is_some_and(|old| !invariants::repetitions(schema, old).is_empty());
+        if found.is_empty() || were_there() { Vec::new() } else { found }
+    }
+}
+
+impl Strategy for Custom {
+    fn to_storage(&self, object: &mut Value) {
+        object.put("apiVersion", self.stored.api_version.as_str());
+        if !Arc::ptr_eq(&self.version, &self.stored) {
+            prune::prune(object, &self.stored.schema);
+        }
+    }
+
+    fn to_served(&self, object: &mut Value) {
+        object.put("apiVersion", self.version.api_version.as_str());
+        prune::prune(object, &self.version.schema);
+        self.default(object);
+    }
+
+    fn default(&self, object: &mut Value) {
+        prune::default(object, &self.version.schema);
+    }
+
+    fn prepare_create(&self, object: &mut Value) {
+        if self.has_status {
+            object.drop_field("status");
+            // A default status, as the Gateway API has, is there from the start.
+            self.default(object);
+        }
+        objectmeta::set(object, "generation", 1.into());
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        if self.has_status {
+            object.copy_field("status", old);
+        }
+        let content = |object: &Value| {
+            let mut content = object.clone();
+            content.drop_field("metadata");
+            content
+        };
+        bump_generation_if(!same(&content(object), &content(old)), object, old);
+    }
+
+    fn prepare_status_update(&self, object: &mut Value, old: &Value) {
+        let wished = std::mem::replace(object, old.clone());
+        object.copy_field("status", &wished);
+        for field in ["managedFields", "resourceVersion"] {
+            objectmeta::set(object, field, wished["metadata"][field].clone());
+        }
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        self.check(object, None)
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        self.check(object, Some(old))
+    }
+
+    fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        let status = (self.version.schema.properties.get("status"), object.get("status"));
+        let mut errors = match status {
+            (Some(schema), Some(status)) => {
+                check::check(schema, status, old.get("status"), "status")
+            }
+            _ => Vec::new(),
+        };
+        if let Some(scale) = &self.scale {
+            errors.extend(scale.status_errors(object));
+        }
+        errors.extend(self.repetitions(object, Some(old)));
+        self.check_rules(&mut errors, object, Some(old));
+        errors
+    }
+
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        let finalizers = |object: &Value| object["metadata"].list("finalizers").to_vec();
+        let known = old.map(finalizers).unwrap_or_default();
+        let new = finalizers(object).into_iter().filter(|one| !known.contains(one));
+        new.filter_map(|one| finalizer_warning(one.as_str()?)).collect()
+    }
+
+    fn selectable_field(&self, object: &Value, field: &str) -> Option<String> {
+        let field = self.indexed.iter().find(|one| **one == field)?;
+        let path = Plain::new(field);
+        let shown = |value: &Value| match value {
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        if let Ok(Some(value)) = path.get(object) {
+            return Some(shown(value));
+        }
+        // One that was stored before the schema had its default.
+        let mut object = object.clone();
+        self.default(&mut object);
+        Some(path.get(&object).ok().flatten().map(shown).unwrap_or_default())
+    }
+
+    fn is_selectable(&self, field: &str) -> bool {
+        self.selectable.contains(&field)
+    }
+
+    fn own_selectable_fields(&self) -> &[&'static str] {
+        &self.indexed
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let cells = self.columns.iter().map(|column| column.cell(object, now));
+        std::iter::once(show::name(object)).chain(cells).collect()
+    }
+
+    fn may_update_unconditionally(&self) -> bool {
+        false
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
+    }
+}
+
+fn finalizer_warning(text: &str) -> Option<String> {
+    if text.contains('/') || ["kubernetes", "orphan", "foregroundDeletion"].contains(&text) {
+        return None;
+    }
+    let how = if text.contains('.') { " including a path (/)" } else { "" };
+    Some(format!(
+        "metadata.finalizers: {text:?}: prefer a domain-qualified finalizer name{how} to avoid \
+         accidental conflicts with other finalizer writers"
+    ))
+}
+
+impl Column {
+    fn cell(&self, object: &Value, now: Timestamp) -> Value {
+        let Some(value) = path::first(object, &self.path) else { return Value::Null };
+        match (self.kind.as_str(), value) {
+            (_, Value::Null) => Value::Null,
+            ("string", Value::String(_)) | ("boolean", Value::Bool(_)) => value.clone(),
+            ("string", other) => other.to_string().into(),
+            ("integer", Value::Number(number)) => match number.as_i64() {
+                Some(_) => value.clone(),
+                None => number.as_f64().map(|float| float as i64).into(),
+            },
+            ("number", Value::Number(_)) => value.clone(),
+            ("date", Value::String(_)) => match show::parse_time(value) {
+                Some(_) => show::since(value, now).into(),
+                None => "<invalid>".into(),
+            },
+            _ => Value::Null,
+        }
+    }
+}
+
+impl Scale {
+    /// The wanted replicas; none if the object does not say.
+    pub fn replicas(&self, object: &Value) -> Option<i64> {
+        Plain::new(&self.spec).integer(object).ok().flatten()
+    }
+
+    /// The path of the wanted replicas, as the definition has it.
+    pub fn replicas_path(&self) -> &str {
+        &self.spec
+    }
+
+    /// Sets the wanted replicas; `false` if something else stands in the way.
+    pub fn set_replicas(&self, object: &mut Value, replicas: i64) -> bool {
+        Plain::new(&self.spec).set(object, replicas.into())
+    }
+
+    /// The replicas there are.
+    pub fn status_replicas(&self, object: &Value) -> i64 {
+        Plain::new(&self.status).integer(object).ok().flatten().unwrap_or_default()
+    }
+
+    /// The selector of the replicas, as text.
+    pub fn selector<'a>(&self, object: &'a Value) -> &'a str {
+        if self.selector.is_empty() {
+            return "";
+        }
+        Plain::new(&self.selector).text(object).unwrap_or_default()
+    }
+
+    fn spec_errors(&self, object: &Value) -> Option<FieldError> {
+        count_error(&self.spec, object)
+    }
+
+    fn status_errors(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors: Vec<_> = count_error(&self.status, object).into_iter().collect();
+        if !self.selector.is_empty()
+            && let Err(why) = Plain::new(&self.selector).text(object)
+        {
+            errors.push(FieldError::invalid(&self.selector, &"".into(), &why));
+        }
+        errors
+    }
+}
+
+fn count_error(path: &str, object: &Value) -> Option<FieldError> {
+    let (value, why) = match Plain::new(path).integer(object) {
+        Err(why) => (0, why),
+        Ok(Some(count)) if count < 0 => (count, "should be a non-negative integer".into()),
+        Ok(Some(count)) if count > i64::from(i32::MAX) => {
+            (count, format!("should be less than or equal to {}", i32::MAX))
+        }
+        Ok(_) => return None,
+    };
+    Some(FieldError::invalid(path, &value.into(), &why))
+}

@@ -1,0 +1,66 @@
+//! The rules of each kind: one file a kind, and what they share.
+//!
+//! Owns: defaults, preparation, validation and table rows. Must not know: requests or storage. A
+//! newcomer's trap: what admission and allocators do (service accounts, priorities, cluster IPs)
+//! is not here; these rules see one object, or its old and new form, and nothing else.
+
+pub(crate) mod admission_expression;
+pub(crate) mod admission_rule;
+pub mod admissionpolicy;
+pub mod apiservice;
+pub mod binding;
+pub mod certificatesigningrequest;
+pub(crate) mod check;
+pub mod client_config;
+pub mod componentstatus;
+pub mod configmap;
+pub mod controllerrevision;
+pub(crate) mod cron;
+pub mod cronjob;
+pub mod csi;
+pub mod customresourcedefinition;
+pub mod daemonset;
+pub mod deployment;
+pub mod endpoints;
+pub mod endpointslice;
+pub mod event;
+pub mod flowcontrol;
+pub(crate) mod golang;
+pub mod horizontalpodautoscaler;
+pub mod ingress;
+pub mod ingressclass;
+pub mod ipaddress;
+pub mod job;
+mod jobpolicy;
+pub mod lease;
+pub mod limitrange;
+pub mod namespace;
+pub mod networkpolicy;
+pub mod node;
+pub mod persistentvolume;
+pub mod persistentvolumeclaim;
+pub mod pod;
+pub mod poddisruptionbudget;
+pub mod podtemplate;
+pub mod priorityclass;
+pub mod rbac;
+pub mod replicaset;
+pub mod replicationcontroller;
+mod resource;
+pub mod resourcequota;
+pub mod runtimeclass;
+pub mod secret;
+pub mod served;
+pub mod service;
+pub mod serviceaccount;
+pub mod show;
+pub mod statefulset;
+pub mod storageclass;
+pub(crate) mod table;
+pub(crate) mod template;
+pub mod usage;
+pub mod volumeattachment;
+pub mod volumeattributesclass;
+pub mod webhookconfiguration;
+
+pub(crate) use kijabi_model::look;

@@ -1,0 +1,16 @@
+//! The kinds of Kubernetes, pure: their defaults, validation and columns; custom resources; OpenAPI.
+//!
+//! A kind is an entry in [`catalogue::KINDS`], not a Rust type. The object model and CEL are
+//! re-exported, because the API server needs all three.
+
+pub mod catalogue;
+pub mod custom;
+pub mod kind;
+pub mod kinds;
+pub mod openapi;
+pub mod policy;
+
+pub use kijabi_cel as cel;
+pub use kijabi_model::{
+    Object, codec, field, managed, name, objectmeta, patch, quantity, quota, schema, selector,
+};

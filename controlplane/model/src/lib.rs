@@ -1,0 +1,21 @@
+//! The Kubernetes object model, pure: what an object is, and how it is read, changed and selected.
+//!
+//! An object is a [`serde_json::Value`]; what makes it a Pod is its [`schema`], not a Rust type.
+//! The rules of single kinds are in `controlplane/kinds`, so that clients do not depend on them.
+
+pub mod codec;
+pub mod field;
+pub mod look;
+pub mod managed;
+pub mod name;
+pub mod objectmeta;
+pub mod patch;
+pub mod pod_resources;
+pub mod quantity;
+pub mod quota;
+pub mod schema;
+pub mod selector;
+pub mod structural;
+
+/// An API object, or a part of one.
+pub type Object = serde_json::Value;

@@ -1,0 +1,302 @@
+//! What one object counts for.
+//!
+//! Owns: the names under which objects are counted, and how much each counts. Must not know: quotas. A
+//! newcomer's trap: `pods` counts pods that have not ended, `count/pods` all that there are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+use super::{Amounts, amounts};
+use crate::look::Look;
+use crate::pod_resources::qos_class;
+use crate::pod_resources::{amount, whole_pod};
+use crate::quantity::{Format, Quantity};
+
+const OF_STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
+const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+const RESOURCE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
+/// What a request for all devices is charged: the most that a claim can get.
+const ALL_DEVICES: i64 = 32;
+/// Resources that each container must say something about if they are limited.
+const TO_BE_SAID: [&str; 6] =
+    ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+
+/// How objects of a resource are counted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sort {
+    /// By what they ask for.
+    Pod,
+    /// By the ports and balancers they need.
+    Service,
+    /// By storage.
+    Claim,
+    /// By devices of each class.
+    ResourceClaim,
+    /// By their number, under this name, and for some of the core group by the plain plural.
+    Other(String, Option<String>),
+}
+
+/// What an object counts for.
+#[derive(Clone, Debug)]
+pub struct Charge {
+    /// How it is counted.
+    pub sort: Sort,
+    /// How much.
+    pub usage: Amounts,
+    pub(super) pod: Option<PodFacts>,
+}
+
+/// What scopes and constraints want to know of a pod.
+#[derive(Clone, Debug)]
+pub(super) struct PodFacts {
+    pub(super) has_deadline: bool,
+    pub(super) is_best_effort: bool,
+    pub(super) looks_at_other_namespaces: bool,
+    pub(super) priority_class: Option<String>,
+    /// Containers that do not say what they need, by resource.
+    unsaid: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+// === impl Sort ===
+
+impl Sort {
+    /// How the objects of a resource are counted.
+    pub fn of(group: &str, plural: &str) -> Self {
+        match (group, plural) {
+            ("", "pods") => Self::Pod,
+            ("", "services") => Self::Service,
+            ("", "persistentvolumeclaims") => Self::Claim,
+            ("resource.k8s.io", "resourceclaims") => Self::ResourceClaim,
+            ("", _) => {
+                let old = ["configmaps", "resourcequotas", "replicationcontrollers", "secrets"];
+                let alias = old.contains(&plural).then(|| plural.to_owned());
+                Self::Other(format!("count/{plural}"), alias)
+            }
+            _ => Self::Other(format!("count/{plural}.{group}"), None),
+        }
+    }
+
+    /// Whether such objects count under this name of a quota.
+    pub fn counts(&self, name: &str) -> bool {
+        match self {
+            Self::Pod => {
+                let plain = name.strip_prefix("requests.").unwrap_or(name);
+                let of_limits = name.strip_prefix("limits.").unwrap_or(plain);
+                matches!(name, "pods" | "count/pods")
+                    || COMPUTE.contains(&of_limits)
+                    || plain.starts_with("hugepages-")
+                    || (name.starts_with("requests.") && is_extended(name))
+            }
+            Self::Service => matches!(
+                name,
+                "services" | "count/services" | "services.nodeports" | "services.loadbalancers"
+            ),
+            Self::Claim => {
+                let plain = name.split_once(OF_STORAGE_CLASS).map_or(name, |(_, plain)| plain);
+                name == "count/persistentvolumeclaims"
+                    || matches!(plain, "persistentvolumeclaims" | "requests.storage")
+            }
+            Self::ResourceClaim => name == RESOURCE_CLAIMS || name.ends_with(OF_DEVICE_CLASS),
+            Self::Other(count, alias) => name == count || alias.as_deref() == Some(name),
+        }
+    }
+}
+
+/// Whether a resource is neither Kubernetes' own nor counted as an object.
+fn is_extended(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/") && !name.contains(OF_STORAGE_CLASS)
+}
+
+// === impl Charge ===
+
+fn one() -> Quantity {
+    Quantity::from_units(1, Format::Decimal)
+}
+
+/// A request with alternatives is charged the largest of them in each class.
+fn of_resource_claim(claim: &Value) -> Amounts {
+    let mut usage = Amounts::from([(RESOURCE_CLAIMS.to_owned(), one())]);
+    for request in claim["spec"]["devices"].list("requests") {
+        let mut largest = Amounts::new();
+        for exact in request.list("firstAvailable").iter().chain(request.get("exactly")) {
+            let count = exact.int_opt("count").unwrap_or(ALL_DEVICES);
+            let count = Quantity::from_units(count, Format::Decimal);
+            let name = format!("{}{OF_DEVICE_CLASS}", exact.text("deviceClassName"));
+            if largest.get(&name) < Some(&count) {
+                largest.insert(name, count);
+            }
+        }
+        usage = super::sum(&usage, &largest);
+    }
+    usage
+}
+
+impl Charge {
+    /// What an object of a resource counts for at `now`.
+    pub fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> Self {
+        let sort = Sort::of(group, plural);
+        let (usage, pod) = match &sort {
+            Sort::Pod => (of_pod(object, now), Some(PodFacts::of(object.get_or_null("spec")))),
+            Sort::Service => (of_service(object.get_or_null("spec")), None),
+            Sort::Claim => (of_claim(object), None),
+            Sort::ResourceClaim => (of_resource_claim(object), None),
+            Sort::Other(count, alias) => {
+                let names = [Some(count), alias.as_ref()].into_iter().flatten();
+                (names.map(|name| (name.clone(), one())).collect(), None)
+            }
+        };
+        Self { sort, usage, pod }
+    }
+
+    /// Which of the limited resources the containers should have said something about.
+    pub(super) fn lacks(&self, names: &[&str]) -> Option<String> {
+        let unsaid = &self.pod.as_ref()?.unsaid;
+        let lacking = unsaid.iter().filter(|(name, _)| names.contains(*name));
+        let lacking: Vec<String> = lacking
+            .map(|(name, containers)| {
+                let containers: Vec<&str> = containers.iter().map(String::as_str).collect();
+                format!("{name} for: {}", containers.join(","))
+            })
+            .collect();
+        (!lacking.is_empty()).then(|| format!("must specify {}", lacking.join("; ")))
+    }
+
+    /// What it counts for beyond what it did `before`.
+    pub(super) fn beyond(&self, before: Option<&Self>) -> Amounts {
+        let had = |name: &String| before.and_then(|one| one.usage.get(name)).copied();
+        let each = self.usage.iter().map(|(name, amount)| {
+            (name.clone(), had(name).map_or(*amount, |had| amount.minus(had)))
+        });
+        each.filter(|(_, amount)| amount.sign() > 0).collect()
+    }
+}
+
+fn of_pod(pod: &Value, now: Timestamp) -> Amounts {
+    let mut usage = Amounts::from([("count/pods".to_owned(), one())]);
+    if has_ended(pod, now) {
+        return usage;
+    }
+    usage.insert("pods".into(), one());
+    let spec = pod.get_or_null("spec");
+    let overhead = amounts(spec.get_or_null("overhead"));
+    let requests = super::sum(&whole_pod(spec, "requests"), &overhead);
+    let mut limits = whole_pod(spec, "limits");
+    for (name, limit) in limits.iter_mut().filter(|(_, limit)| !limit.is_zero()) {
+        *limit = overhead.get(name).map_or(*limit, |more| limit.plus(*more));
+    }
+    for (name, amount) in requests {
+        let is_compute = COMPUTE.contains(&name.as_str());
+        if is_compute || name.starts_with("hugepages-") {
+            usage.insert(name.clone(), amount);
+            usage.insert(format!("requests.{name}"), amount);
+        } else if is_extended(&name) {
+            usage.insert(format!("requests.{name}"), amount);
+        }
+    }
+    let computes = limits.into_iter().filter(|(name, _)| COMPUTE.contains(&name.as_str()));
+    usage.extend(computes.map(|(name, amount)| (format!("limits.{name}"), amount)));
+    usage
+}
+
+/// A pod that has ended, or should have by now, uses nothing.
+fn has_ended(pod: &Value, now: Timestamp) -> bool {
+    let metadata = pod.get_or_null("metadata");
+    let deleted: Option<Timestamp> = metadata.text("deletionTimestamp").parse().ok();
+    let grace = metadata.int_opt("deletionGracePeriodSeconds").map(SignedDuration::from_secs);
+    let is_overdue = deleted
+        .zip(grace)
+        .and_then(|(at, grace)| at.checked_add(grace).ok())
+        .is_some_and(|end| now > end);
+    matches!(pod.get_or_null("status").text("phase"), "Failed" | "Succeeded") || is_overdue
+}
+
+fn of_service(spec: &Value) -> Amounts {
+    let ports = spec.list("ports");
+    let count = |number: usize| Quantity::from_units(number as i64, Format::Decimal);
+    let (node_ports, balancers) = match spec.text("type") {
+        "NodePort" => (count(ports.len()), Quantity::ZERO),
+        // Only those that are asked for by number.
+        "LoadBalancer" if spec.get("allocateLoadBalancerNodePorts") == Some(&false.into()) => {
+            (count(ports.iter().filter(|port| port.int("nodePort") != 0).count()), one())
+        }
+        "LoadBalancer" => (count(ports.len()), one()),
+        _ => (Quantity::ZERO, Quantity::ZERO),
+    };
+    let all = [
+        ("count/services", one()),
+        ("services", one()),
+        ("services.nodeports", node_ports),
+        ("services.loadbalancers", balancers),
+    ];
+    all.into_iter().map(|(name, amount)| (name.to_owned(), amount)).collect()
+}
+
+fn of_claim(claim: &Value) -> Amounts {
+    let spec = claim.get_or_null("spec");
+    let note = claim.get_or_null("metadata").get_or_null("annotations");
+    let class = match note.text("volume.beta.kubernetes.io/storage-class") {
+        "" => spec.text("storageClassName"),
+        class => class,
+    };
+    let storage =
+        amount(spec.get_or_null("resources").get_or_null("requests").get_or_null("storage"));
+    let mut usage = Amounts::from([("count/persistentvolumeclaims".to_owned(), one())]);
+    let both = [("persistentvolumeclaims", Some(one())), ("requests.storage", storage)];
+    for (name, amount) in both.into_iter().filter_map(|(name, amount)| Some((name, amount?))) {
+        usage.insert(name.to_owned(), amount);
+        if !class.is_empty() {
+            usage.insert(format!("{class}{OF_STORAGE_CLASS}{name}"), amount);
+        }
+    }
+    usage
+}
+
+// === impl PodFacts ===
+
+impl PodFacts {
+    fn of(spec: &Value) -> Self {
+        let class = spec.text("priorityClassName");
+        Self {
+            has_deadline: spec.int_opt("activeDeadlineSeconds").is_some_and(|seconds| seconds >= 0),
+            is_best_effort: qos_class(spec) == "BestEffort",
+            looks_at_other_namespaces: looks_at_other_namespaces(spec.get_or_null("affinity")),
+            priority_class: (!class.is_empty()).then(|| class.to_owned()),
+            unsaid: unsaid(spec),
+        }
+    }
+}
+
+fn unsaid(spec: &Value) -> BTreeMap<&'static str, BTreeSet<String>> {
+    let mut unsaid: BTreeMap<&'static str, BTreeSet<String>> = BTreeMap::new();
+    let whole = spec.get_or_null("resources");
+    if whole.size("requests") + whole.size("limits") > 0 {
+        return unsaid;
+    }
+    for container in ["containers", "initContainers"].iter().flat_map(|list| spec.list(list)) {
+        let resources = container.get_or_null("resources");
+        for name in TO_BE_SAID {
+            let said = match name.split_once('.') {
+                Some((list, plain)) => resources.get_or_null(list).has(plain),
+                None => resources.get_or_null("requests").has(name),
+            };
+            if !said {
+                unsaid.entry(name).or_default().insert(container.text("name").to_owned());
+            }
+        }
+    }
+    unsaid
+}
+
+fn looks_at_other_namespaces(affinity: &Value) -> bool {
+    let goes_out =
+        |term: &Value| !term.list("namespaces").is_empty() || term.has("namespaceSelector");
+    ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
+        let kind = affinity.get_or_null(kind);
+        let required = kind.list("requiredDuringSchedulingIgnoredDuringExecution").iter();
+        let preferred = kind.list("preferredDuringSchedulingIgnoredDuringExecution").iter();
+        required.chain(preferred.map(|one| one.get_or_null("podAffinityTerm"))).any(goes_out)
+    })
+}

@@ -1,0 +1,419 @@
+//! The schema of a custom resource, read once from its definition.
+//!
+//! Owns: its parsed form. What is said of a value stands in two places: the structure (properties,
+//! items), which pruning and defaulting follow, and limits, which may be nested in `allOf` and the like.
+#![allow(missing_docs, reason = "fields and variants are the keywords of JSON Schema")]
+
+pub mod format;
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::str::Chars;
+use std::sync::OnceLock;
+
+use regex::{Regex, RegexBuilder};
+use serde_json::Value;
+
+use crate::look::Look;
+
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Type {
+    Object,
+    Array,
+    String,
+    Integer,
+    Number,
+    Boolean,
+}
+
+/// A schema, or a part of one.
+#[derive(Debug, Default)]
+pub struct Schema {
+    /// What a value may be; empty for anything.
+    pub types: Vec<Type>,
+    pub nullable: bool,
+    /// Whether fields that are not named stay.
+    pub preserves: bool,
+    /// Whether the value is an object with kind, apiVersion and metadata.
+    pub embedded: bool,
+    pub properties: BTreeMap<String, Schema>,
+    pub additional: Option<Additional>,
+    pub items: Option<Box<Schema>>,
+    pub default: Option<Value>,
+    pub list: List,
+    pub limits: Limits,
+    pub rules: Vec<Rule>,
+}
+
+/// A rule as the definition has it.
+#[derive(Clone, Debug, Default)]
+pub struct Rule {
+    pub expression: String,
+    pub message: String,
+    pub message_expression: String,
+    pub reason: String,
+    pub field_path: String,
+    pub optional_old_self: Option<bool>,
+}
+
+impl Rule {
+    /// All rules of a schema.
+    pub fn all(schema: &Value) -> Vec<Self> {
+        let read = |one: &Value| Self {
+            expression: one.text("rule").into(),
+            message: one.text("message").into(),
+            message_expression: one.text("messageExpression").into(),
+            reason: one.text("reason").into(),
+            field_path: one.text("fieldPath").into(),
+            optional_old_self: one.get("optionalOldSelf").and_then(Value::as_bool),
+        };
+        schema.list("x-kubernetes-validations").iter().map(read).collect()
+    }
+
+    /// The rule as errors name it.
+    pub fn shown(&self) -> &str {
+        if self.message.is_empty() { self.expression.trim() } else { self.message.trim() }
+    }
+}
+
+/// Fields beside the named ones.
+#[derive(Debug)]
+pub enum Additional {
+    Any(bool),
+    Of(Box<Schema>),
+}
+
+/// What must hold between the items of a list.
+#[derive(Debug, Default)]
+pub enum List {
+    #[default]
+    Atomic,
+    Set,
+    Map(Vec<String>),
+}
+
+/// The least and the most of something that is counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Span {
+    pub min: Option<usize>,
+    pub max: Option<usize>,
+}
+
+/// The end of a range of numbers.
+#[derive(Clone, Copy, Debug)]
+pub struct Bound {
+    pub value: f64,
+    pub exclusive: bool,
+}
+
+/// What is said of values beyond their structure.
+#[derive(Debug, Default)]
+pub struct Limits {
+    pub required: Vec<String>,
+    pub choices: Vec<Value>,
+    pub format: String,
+    pub pattern: Option<Pattern>,
+    pub minimum: Option<Bound>,
+    pub maximum: Option<Bound>,
+    pub multiple_of: Option<f64>,
+    pub length: Span,
+    pub items: Span,
+    pub properties: Span,
+    pub all_of: Vec<Schema>,
+    pub any_of: Vec<Schema>,
+    pub one_of: Vec<Schema>,
+    pub not: Option<Box<Schema>>,
+}
+
+impl Type {
+    fn named(name: &str) -> Option<Self> {
+        let all =
+            [Self::Object, Self::Array, Self::String, Self::Integer, Self::Number, Self::Boolean];
+        all.into_iter().find(|one| one.name() == name)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Object => "object",
+            Self::Array => "array",
+            Self::String => "string",
+            Self::Integer => "integer",
+            Self::Number => "number",
+            Self::Boolean => "boolean",
+        }
+    }
+}
+
+impl Schema {
+    /// Reads a `JSONSchemaProps`.
+    pub fn of(source: &Value) -> Self {
+        let types = if source.flag("x-kubernetes-int-or-string") {
+            vec![Type::Integer, Type::String]
+        } else {
+            Type::named(source.text("type")).into_iter().collect()
+        };
+        let properties = source.get("properties").and_then(Value::as_object).into_iter().flatten();
+        let additional = match source.get("additionalProperties") {
+            Some(Value::Bool(any)) => Some(Additional::Any(*any)),
+            Some(inner @ Value::Object(_)) => Some(Additional::Of(Box::new(Self::of(inner)))),
+            _ => None,
+        };
+        Self {
+            types,
+            nullable: source.flag("nullable"),
+            preserves: source.flag("x-kubernetes-preserve-unknown-fields"),
+            embedded: source.flag("x-kubernetes-embedded-resource"),
+            properties: properties.map(|(name, one)| (name.clone(), Self::of(one))).collect(),
+            additional,
+            items: Self::child(source, "items"),
+            default: source.get("default").filter(|value| !value.is_null()).cloned(),
+            list: match source.text("x-kubernetes-list-type") {
+                "set" => List::Set,
+                "map" => List::Map(texts(source, "x-kubernetes-list-map-keys")),
+                _ => List::Atomic,
+            },
+            limits: Limits::of(source),
+            rules: Rule::all(source),
+        }
+    }
+
+    /// Whether there are rules for values of it or of its parts.
+    pub fn has_rules(&self) -> bool {
+        let additional = match &self.additional {
+            Some(Additional::Of(values)) => Some(values),
+            _ => None,
+        };
+        !self.rules.is_empty()
+            || self.properties.values().any(Self::has_rules)
+            || self.items.as_ref().or(additional).is_some_and(|inner| inner.has_rules())
+    }
+
+    fn child(source: &Value, name: &str) -> Option<Box<Self>> {
+        source.get(name).filter(|one| one.is_object()).map(|one| Box::new(Self::of(one)))
+    }
+
+    /// The schema of a field, whether it is named or not.
+    pub fn field(&self, name: &str) -> Option<&Self> {
+        self.properties.get(name).or(match &self.additional {
+            Some(Additional::Of(schema)) => Some(schema),
+            _ => None,
+        })
+    }
+}
+
+impl Limits {
+    fn of(source: &Value) -> Self {
+        let count = |name: &str| source.int_opt(name).and_then(|one| usize::try_from(one).ok());
+        let span = |min: &str, max: &str| Span { min: count(min), max: count(max) };
+        let bound = |name: &str, exclusive: &str| {
+            let value = source.get(name)?.as_f64()?;
+            Some(Bound { value, exclusive: source.flag(exclusive) })
+        };
+        let all = |name: &str| source.list(name).iter().map(Schema::of).collect();
+        Self {
+            required: texts(source, "required"),
+            choices: source.list("enum").to_vec(),
+            format: source.text("format").into(),
+            pattern: Some(source.text("pattern")).filter(|text| !text.is_empty()).map(Pattern::new),
+            minimum: bound("minimum", "exclusiveMinimum"),
+            maximum: bound("maximum", "exclusiveMaximum"),
+            multiple_of: source.get("multipleOf").and_then(Value::as_f64),
+            length: span("minLength", "maxLength"),
+            items: span("minItems", "maxItems"),
+            properties: span("minProperties", "maxProperties"),
+            all_of: all("allOf"),
+            any_of: all("anyOf"),
+            one_of: all("oneOf"),
+            not: Schema::child(source, "not"),
+        }
+    }
+}
+
+fn texts(source: &Value, name: &str) -> Vec<String> {
+    source.list(name).iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// The schemas directly below one.
+pub fn parts(source: &Value) -> impl Iterator<Item = &Value> {
+    let named = source.get("properties").and_then(Value::as_object).into_iter().flatten();
+    let single = ["additionalProperties", "items", "not"]
+        .into_iter()
+        .filter_map(move |name| source.get(name));
+    let lists = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(move |name| source.list(name));
+    named.map(|(_, one)| one).chain(single).chain(lists)
+}
+
+/// A regular expression, compiled when the first value comes.
+#[derive(Debug)]
+pub struct Pattern {
+    pub text: String,
+    compiled: OnceLock<Option<Regex>>,
+}
+
+impl Pattern {
+    fn new(text: &str) -> Self {
+        Self { text: text.into(), compiled: OnceLock::new() }
+    }
+
+    pub fn matches(&self, text: &str) -> bool {
+        let compiled = self.compiled.get_or_init(|| compile(&self.text).ok());
+        compiled.as_ref().is_some_and(|regex| regex.is_match(text))
+    }
+}
+
+/// Bytes that a compiled pattern may take.
+pub const PATTERN_BYTES_MAX: usize = 2 << 20;
+
+/// How often a part of a pattern may be repeated, which is Go's limit.
+const TIMES_MAX: u64 = 1_000;
+/// Letters that are looked at to see whether a brace begins a repetition.
+const REPETITION_LETTERS_MAX: usize = 24;
+
+/// Compiles a pattern in Go's syntax.
+pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
+    compile_within(pattern, PATTERN_BYTES_MAX)
+}
+
+/// The same for a pattern that may take no more than `bytes` when it is compiled.
+pub fn compile_within(pattern: &str, bytes: usize) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(&translated(pattern)?).size_limit(bytes).build()
+}
+
+/// Go's syntax in that of the regex crate: there `\d` and its like are ASCII, and what is special
+/// inside brackets differs.
+fn translated(pattern: &str) -> Result<String, regex::Error> {
+    let mut out = String::with_capacity(pattern.len() + 16);
+    let mut letters = pattern.chars().peekable();
+    let mut in_class = false;
+    // How many repetition operators came just before this letter.
+    let mut repeated = 0;
+    while let Some(letter) = letters.next() {
+        let before = std::mem::take(&mut repeated);
+        match letter {
+            '*' | '+' | '?' if !in_class => {
+                repeated = before + 1;
+                if before > 1 || before == 1 && letter != '?' {
+                    return Err(regex::Error::Syntax("invalid nested repetition operator".into()));
+                }
+                out.push(letter);
+            }
+            '\\' => escape(&mut letters, in_class, &mut out),
+            '{' if !in_class => {
+                let Some(times) = repetition(&letters)? else {
+                    out.push_str(r"\{");
+                    continue;
+                };
+                if before > 0 {
+                    return Err(regex::Error::Syntax("invalid nested repetition operator".into()));
+                }
+                repeated = 1;
+                out.push('{');
+                out.extend(letters.by_ref().take(times));
+            }
+            '[' if in_class && letters.peek() == Some(&':') => {
+                // A named class such as `[:alpha:]`, up to its own bracket.
+                out.push('[');
+                for inner in letters.by_ref() {
+                    out.push(inner);
+                    if inner == ']' {
+                        break;
+                    }
+                }
+            }
+            '[' | '&' | '~' if in_class => out.extend(['\\', letter]),
+            '[' => {
+                in_class = true;
+                out.push('[');
+                out.extend(letters.next_if_eq(&'^'));
+                // A bracket that comes first is a letter.
+                if letters.next_if_eq(&']').is_some() {
+                    out.push_str(r"\]");
+                }
+            }
+            ']' => {
+                in_class = false;
+                out.push(']');
+            }
+            other => out.push(other),
+        }
+    }
+    Ok(out)
+}
+
+/// Translates what comes behind a backslash.
+fn escape(letters: &mut Peekable<Chars<'_>>, in_class: bool, out: &mut String) {
+    match letters.next() {
+        Some('d') => out.push_str("[0-9]"),
+        Some('D') => out.push_str("[^0-9]"),
+        Some('w') => out.push_str("[0-9A-Za-z_]"),
+        Some('W') => out.push_str("[^0-9A-Za-z_]"),
+        Some('s') => out.push_str(r"[\t\n\f\r ]"),
+        Some('S') => out.push_str(r"[^\t\n\f\r ]"),
+        Some('b') if !in_class => out.push_str(r"(?-u:\b)"),
+        Some(plain @ ('<' | '>')) => out.push(plain),
+        Some(named @ ('p' | 'P' | 'x')) => {
+            out.extend(['\\', named]);
+            // The braces of `\p{Greek}` and `\x{1F600}` repeat nothing.
+            if letters.peek() == Some(&'{') {
+                for inner in letters.by_ref() {
+                    out.push(inner);
+                    if inner == '}' {
+                        break;
+                    }
+                }
+            }
+        }
+        Some(other) => out.extend(['\\', other]),
+        None => out.push('\\'),
+    }
+}
+
+/// The letters of a repetition such as `{2,5}` behind its first brace; none if that is a letter itself.
+fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
+    let inner: String = letters.clone().take(REPETITION_LETTERS_MAX).collect();
+    let Some((inner, _)) = inner.split_once('}') else { return Ok(None) };
+    let (least, most) = inner.split_once(',').unwrap_or((inner, inner));
+    let is_number = |text: &str| {
+        text.bytes().all(|one| one.is_ascii_digit()) && (text.len() < 2 || !text.starts_with('0'))
+    };
+    if least.is_empty() || !is_number(least) || !is_number(most) {
+        return Ok(None);
+    }
+    let is_too_many =
+        |text: &str| !text.is_empty() && text.parse().is_ok_and(|times: u64| times > TIMES_MAX);
+    if is_too_many(least) || is_too_many(most) {
+        return Err(regex::Error::Syntax("invalid repeat count".into()));
+    }
+    Ok(Some(inner.len() + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_mean_what_they_mean_to_go() {
+        for (pattern, text, wanted) in [
+            (r"^\d+$", "12", true),
+            (r"^\d+$", "१२", false),
+            (r"^[\w-]+$", "a-b_1", true),
+            (r"^[[a]+$", "[a", true),
+            (r"^[[:alpha:]_]+$", "a_b", true),
+            (r"^[]a]+$", "]a", true),
+            (r"^[a&&b]+$", "&", true),
+            (r"\bb\b", "a b c", true),
+            (r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?)(\.[a-z]+)*$", "a-b.c", true),
+            ("b", "abc", true),
+            (r"^{a}$", "{a}", true),
+            (r"^\$\{[a-z]+}{2}$", "${a}}", true),
+            (r"^x{,5}{$", "x{,5}{", true),
+            (r"^\p{Greek}{2}\x{61}$", "αβa", true),
+        ] {
+            assert_eq!(Pattern::new(pattern).matches(text), wanted, "{pattern} on {text}");
+        }
+        for wrong in ["(?=a)", "a++", "a**", "a+??", "a{1001}", "a{2}{3}", "a*{2}"] {
+            assert!(compile(wrong).is_err(), "{wrong}");
+        }
+    }
+}
