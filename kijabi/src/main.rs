@@ -6,25 +6,20 @@
 
 mod backup;
 mod cli;
-mod component;
 mod container_image;
 mod demo;
-mod down;
-mod ingress;
-mod logging;
-mod machine;
-mod manual;
 mod member;
-mod plugin_flags;
-mod roles;
-mod serving;
-mod up;
+mod migrate;
+mod run;
+mod setup;
 
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+
+use crate::run::roles;
 
 /// A third of the CPU of a write went into the C library's allocator.
 #[global_allocator]
@@ -44,7 +39,7 @@ fn main() -> ExitCode {
     if rest.first().is_some_and(|first| first == "store") {
         return roles::store::main("kijabi store", &rest[1..]);
     }
-    let ran = machine::expand(rest).and_then(|arguments| {
+    let ran = cli::config_file::expand(rest).and_then(|arguments| {
         roles::run(cli::Cli::parse_from(std::iter::once(program).chain(arguments)))
     });
     match ran {

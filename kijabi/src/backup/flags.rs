@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use kijabi_server::backup::{Endpoint, HashCheck, NewMember};
 
-use crate::machine::flags as machine;
+use crate::cli::machine;
 
 /// By how much a restore raises the revision: more than any cluster writes between two backups.
 pub(crate) const BUMP: u64 = 1_000_000_000;

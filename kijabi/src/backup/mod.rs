@@ -5,6 +5,7 @@
 //! standard output in etcdutl's forms, because scripts read them; everything else goes to standard
 //! error.
 
+pub(crate) mod cluster;
 pub(crate) mod flags;
 mod print;
 
@@ -12,7 +13,7 @@ use kijabi_server::backup::{
     EndpointHash, HashCheck, Import, Restored, SnapshotFile, hash_of_endpoint, save,
 };
 
-use crate::{component, machine};
+use crate::run::component;
 use flags::{Backup, Format};
 
 /// Runs `kijabi backup`.
@@ -39,7 +40,7 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
             restored(&member.make(&import.open()?)?, &member.data_dir, args.output.write_out)
         }
         Backup::Hash(args) => hash(args),
-        Backup::Cluster(args) => component::run(|_| machine::backup(args)),
+        Backup::Cluster(args) => component::run(|_| cluster::backup(args)),
     }
 }
 

@@ -14,7 +14,7 @@ use kijabi_server::config::{self, Config, Parsed};
 
 use super::client::Client;
 use super::{Access, initial_cluster, say};
-use crate::{component, roles};
+use crate::run::{component, roles};
 
 /// Between two tries to promote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);

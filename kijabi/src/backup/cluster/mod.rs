@@ -1,0 +1,293 @@
+//! Backups of whole clusters: one file, from which a new machine brings the cluster back.
+//!
+//! Owns: what is saved and in which order it comes back. The store's snapshot has all objects;
+//! besides it a new machine needs the authorities and the key of service accounts, so that
+//! kubeconfigs, nodes' certificates and tokens go on. All else is made anew from these.
+
+mod archive;
+mod bucket;
+mod location;
+mod schedule;
+mod transport;
+
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
+use kijabi_common::tasks;
+use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
+use kube::api::{DeleteParams, ListParams};
+use kube::{Api, Client};
+
+use crate::backup::flags::BUMP;
+use crate::cli::machine as flags;
+use crate::member::Access;
+use crate::member::client::Client as StoreClient;
+use crate::run::up;
+use crate::setup::settings::Settings;
+use crate::setup::{lock, say, sealed};
+pub(crate) use archive::describe;
+use archive::{Contents, Description};
+use bucket::Bucket;
+pub(crate) use bucket::{Variables, variables};
+pub(crate) use location::Location;
+use location::SCHEME;
+pub(crate) use schedule::{Keeper, every};
+
+/// Where a cluster is brought back before it gets its place.
+const STAGING: &str = "restore.new";
+const CONNECT_SECONDS: u64 = 10;
+/// What is on its way to or from a bucket.
+const UPLOAD: &str = "backup.upload";
+const DOWNLOAD: &str = "backup.download";
+
+/// Runs `kijabi backup cluster`.
+pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
+    let data = &args.data.data_dir;
+    let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
+    let saved = save(&data, &args.file, &variables()).await?;
+    say(format_args!(
+        "saved {}: {} keys at revision {}",
+        args.file, saved.total_key, saved.revision
+    ));
+    say(format_args!(
+        "Keep it secret: it has the cluster's private keys and all Secrets, readable. Whoever has it \
+         owns the cluster."
+    ));
+    Ok(())
+}
+
+/// Saves the cluster of the machine with this data folder. `given` comes before what the machine's
+/// settings say of its store for backups.
+async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<FileStatus> {
+    let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
+    let prepared = tasks::blocking(move || {
+        let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;
+        anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is being made")?))
+    });
+    let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
+    let plane = settings.control_plane.as_ref();
+    let plane = plane.context("this is done on a machine of the control plane")?;
+    let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
+    variables.extend(given.clone());
+    let (snapshot, status) = save_store(data).await?;
+    let names = plane.cert_extra_sans.clone();
+    let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
+    let (pki, file) = match to {
+        Location::File(file) => (data.join(up::PKI_FOLDER), file.clone()),
+        Location::Object { .. } => (data.join(up::PKI_FOLDER), data.join(UPLOAD)),
+    };
+    let packed = file.clone();
+    let written = tasks::blocking(move || {
+        let written = pack(&pki, description, &snapshot, &packed);
+        let _ = std::fs::remove_file(&snapshot);
+        written
+    });
+    written.await.context("the backup panicked")??;
+    if let Location::Object { bucket, key } = to {
+        let sent = async { Bucket::open(bucket, &variables)?.put(&file, key).await }.await;
+        let _ = tokio::fs::remove_file(&file).await;
+        sent.with_context(|| format!("cannot write {to}"))?;
+    }
+    Ok(status)
+}
+
+/// Saves the store of the machine with this data folder to a file in there.
+async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
+    let access = Access {
+        endpoints: vec![up::store_socket(data)],
+        cacert: None,
+        cert: None,
+        key: None,
+        user: None,
+        command_timeout: CONNECT_SECONDS,
+    };
+    // Answered only by a member that knows all that was acknowledged: one that is cut off from the
+    // others would save an old state.
+    let members = async { StoreClient::connect(&access).await?.list().await };
+    members.await.context("this machine's store is not up to date")?;
+    let snapshot = data.join("backup.snapshot");
+    let endpoint = Endpoint {
+        url: up::store_socket(data),
+        cacert: None,
+        cert: None,
+        key: None,
+        user: None,
+        dial_timeout: std::time::Duration::from_secs(CONNECT_SECONDS),
+    };
+    let saved = kijabi_server::backup::save(&endpoint, &snapshot).await?;
+    Ok((snapshot, saved.status))
+}
+
+fn pack(pki: &Path, description: Description, snapshot: &Path, to: &Path) -> anyhow::Result<()> {
+    let files = sealed::read_files(pki)?.into_iter();
+    let files = files.map(|(name, bytes)| (format!("pki/{name}"), bytes)).collect();
+    archive::write(to, &Contents { description, files }, snapshot)
+}
+
+/// A backup that is on this machine, at least for now.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    path: PathBuf,
+    is_copy: bool,
+}
+
+impl Deref for Fetched {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        if self.is_copy {
+            // The next one takes its place.
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Brings a backup to the machine with this data folder, if it is not there.
+pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Result<Option<Fetched>> {
+    match from {
+        None => Ok(None),
+        Some(Location::File(path)) => Ok(Some(Fetched { path: path.clone(), is_copy: false })),
+        Some(Location::Object { bucket, key }) => {
+            let fetched = Fetched { path: data.join(DOWNLOAD), is_copy: true };
+            let got = async { Bucket::open(bucket, &variables())?.get(key, &fetched).await };
+            got.await.with_context(|| format!("cannot read {SCHEME}{bucket}/{key}"))?;
+            Ok(Some(fetched))
+        }
+    }
+}
+
+/// Makes the keys and the store of the backup `from` those of the machine with this data folder.
+/// [`put_in_place`] finishes it, once the settings are kept.
+pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    staged(data, |staging| restore_in(staging, from, data, settings))
+}
+
+/// Runs `make` with an empty folder for the store of the machine with this data folder.
+pub(crate) fn staged(
+    data: &Path,
+    make: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let store = data.join(up::STORE_FOLDER);
+    ensure!(
+        !store.exists(),
+        "{} has the data of another cluster: `kijabi reset` removes it",
+        store.display()
+    );
+    let staging = data.join(STAGING);
+    // What an earlier run has left that was cut off.
+    let _ = std::fs::remove_dir_all(&staging);
+    std::fs::create_dir(&staging).with_context(|| format!("cannot make {}", staging.display()))?;
+    let made = make(&staging);
+    if made.is_err() {
+        // It is removed by the next run, too.
+        let _ = std::fs::remove_dir_all(&staging);
+    }
+    made
+}
+
+fn restore_in(staging: &Path, from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    let snapshot = staging.join("snapshot");
+    let contents = archive::unpack(from, &snapshot)?;
+    let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
+    // The old cluster may have gone on after the backup.
+    let made = make_store(staging, &import.open()?, settings, true)?;
+    std::fs::remove_file(&snapshot).context("the unpacked snapshot cannot be removed")?;
+    let files = contents.files.into_iter();
+    let files = files.filter_map(|(name, bytes)| Some((name.strip_prefix("pki/")?.into(), bytes)));
+    sealed::write_files(&data.join(up::PKI_FOLDER), &files.collect())?;
+    let Description { node_name, time, .. } = contents.description;
+    say(format_args!(
+        "[restore] {} revisions of keys are here, as {node_name} saved them at {time}",
+        made.rows
+    ));
+    Ok(())
+}
+
+/// Makes the only member of a new store, with the data of `source`. If the old one may have gone on,
+/// revisions are raised, so that no client sees one twice.
+pub(crate) fn make_store(
+    staging: &Path,
+    source: &Source,
+    settings: &Settings,
+    raise: bool,
+) -> anyhow::Result<Restored> {
+    let plane = settings.control_plane.as_ref().context("a worker has no store")?;
+    let peer = std::net::SocketAddr::new(settings.node_ip, plane.store_peer_port);
+    let peer_url = format!("https://{peer}");
+    let member = NewMember {
+        name: settings.node_name.clone(),
+        initial_cluster: format!("{}={peer_url}", settings.node_name),
+        initial_cluster_token: "etcd-cluster".into(),
+        initial_advertise_peer_urls: peer_url,
+        data_dir: staging.join(up::STORE_FOLDER),
+        wal_dir: None,
+        bump_revision: if raise { BUMP } else { 0 },
+        mark_compacted: raise,
+    };
+    Ok(member.make(source)?)
+}
+
+/// An error if an earlier run was cut off while it brought another cluster here.
+pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !data.join(STAGING).exists(),
+        "an earlier run was cut off while it brought a cluster here: run that again, or `kijabi reset`"
+    );
+    Ok(())
+}
+
+/// Gives a restored store its place, unless that was done.
+pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
+    let staging = data.join(STAGING);
+    if !staging.exists() {
+        return Ok(());
+    }
+    let (made, place) = (staging.join(up::STORE_FOLDER), data.join(up::STORE_FOLDER));
+    if made.exists() {
+        std::fs::rename(&made, &place)
+            .with_context(|| format!("cannot make {}", place.display()))?;
+    }
+    std::fs::remove_dir(&staging).with_context(|| format!("cannot remove {}", staging.display()))
+}
+
+/// Deletes what the backup of this time knew of the control plane's machines, all but `own`: their
+/// store members are not of this cluster, so they have to join anew.
+pub(crate) async fn forget_old_machines(
+    client: &Client,
+    own: &str,
+    saved: Timestamp,
+) -> anyhow::Result<()> {
+    // Nobody has to wait until the offices of those that are gone expire.
+    let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
+    for office in ["kube-scheduler", "kube-controller-manager", schedule::OFFICE] {
+        let lease = leases.get_opt(office).await.context("cannot look for the leaders")?;
+        let renewed = lease.and_then(|lease| lease.spec?.renew_time);
+        // Whoever has renewed it since is at work.
+        if renewed.is_some_and(|renewed| renewed.0 <= saved) {
+            let deleted = leases.delete(office, &DeleteParams::default()).await;
+            deleted.with_context(|| format!("cannot free the office {office}"))?;
+        }
+    }
+    let nodes: Api<Node> = Api::all(client.clone());
+    let label = ListParams::default().labels("node-role.kubernetes.io/control-plane");
+    for node in nodes.list(&label).await.context("cannot list the nodes")? {
+        let (name, made) = (node.metadata.name, node.metadata.creation_timestamp);
+        let Some(name) = name.filter(|name| name != own) else { continue };
+        if made.is_some_and(|made| made.0 <= saved) {
+            let deleted = nodes.delete(&name, &DeleteParams::default()).await;
+            deleted.with_context(|| format!("cannot delete the node {name}"))?;
+            say(format_args!("[restore] node {name} was deleted: its machine has to join anew"));
+        }
+    }
+    Ok(())
+}

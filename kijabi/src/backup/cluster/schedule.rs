@@ -1,0 +1,207 @@
+//! Backups that a cluster makes by itself, to a folder or a bucket.
+//!
+//! Owns: when one is due, how many are kept, and that somebody learns of a failure: by the log, an
+//! Event of the Node and the metrics. One machine at a time has the office, by a Lease; when it
+//! moves, the next one begins with a backup of its own unless its folder has a fresh one.
+
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::civil::DateTime;
+use k8s_openapi::jiff::tz::TimeZone;
+use kijabi_client::election::Election;
+use kijabi_client::events::{EventApi, EventType, Note, Recorder};
+use kijabi_client::time;
+use kijabi_common::tasks::Shutdown;
+use kube::Client;
+use prometheus::{IntCounter, IntGauge};
+
+use super::{Location, Variables};
+use crate::setup::bootstrap_token;
+use crate::setup::settings::Schedule;
+
+/// The Lease of the machine that makes backups.
+pub(super) const OFFICE: &str = "kijabi-backup";
+/// Names of the files, with their time in UTC.
+const NAME: &str = "cluster-%Y%m%dT%H%M%SZ.tar";
+/// How soon a backup that failed is tried again, at the latest.
+const RETRY_MAX: Duration = Duration::from_secs(300);
+
+static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
+    let counter = IntCounter::new("kijabi_backup_failures_total", "Scheduled backups that failed.");
+    let counter = counter.expect("the name is well-formed");
+    prometheus::register(Box::new(counter.clone())).expect("nobody else uses this name");
+    counter
+});
+
+static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
+    let about = "When the last scheduled backup of this machine was saved, since 1970.";
+    let gauge = IntGauge::new("kijabi_backup_last_success_timestamp_seconds", about);
+    let gauge = gauge.expect("the name is well-formed");
+    prometheus::register(Box::new(gauge.clone())).expect("nobody else uses this name");
+    gauge
+});
+
+/// Makes the backups of one machine while it has the office.
+#[derive(Clone, Debug)]
+pub(crate) struct Keeper {
+    data: PathBuf,
+    node_name: String,
+    folder: Location,
+    s3: Variables,
+    keep: usize,
+    every: Duration,
+}
+
+// === impl Keeper ===
+
+impl Keeper {
+    pub(crate) fn new(schedule: &Schedule, data: &Path, node_name: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            data: data.to_owned(),
+            node_name: node_name.to_owned(),
+            folder: schedule.folder.clone(),
+            s3: schedule.s3.clone(),
+            keep: usize::try_from(schedule.keep).unwrap_or(usize::MAX).max(1),
+            every: every(&schedule.every)?,
+        })
+    }
+
+    /// Makes backups until the shutdown, whenever no other machine does. `holder` is this machine's
+    /// name for the office.
+    pub(crate) async fn run(self, client: Client, holder: String, shutdown: Shutdown) {
+        // Both are there from the start, so that an alert can be built on them.
+        FAILURES.inc_by(0);
+        let last = tokio::select! {
+            found = self.found() => found.ok().and_then(|mut found| found.pop()),
+            () = shutdown.wait() => return,
+        };
+        LAST.set(last.map_or(0, |(last, _)| last.as_second()));
+        let (name, api) = (self.node_name.clone(), EventApi::Core);
+        let events = Recorder::spawn(client.clone(), OFFICE, name, api, shutdown.clone());
+        let election =
+            Election { client, namespace: "kube-system", name: OFFICE, identity: holder };
+        election
+            .run(&shutdown, |term| {
+                let work = self.go_on(&events);
+                async move {
+                    tokio::select! {
+                        () = term.wait() => {}
+                        () = work => {}
+                    }
+                }
+            })
+            .await;
+    }
+
+    async fn go_on(&self, events: &Recorder) {
+        loop {
+            match self.save_when_due().await {
+                Ok(saved) => {
+                    LAST.set(time::now().as_second());
+                    tracing::info!(file = %saved, "the cluster was backed up");
+                }
+                Err(error) => {
+                    self.complain(events, &error);
+                    tokio::time::sleep(self.every.min(RETRY_MAX)).await;
+                }
+            }
+        }
+    }
+
+    fn complain(&self, events: &Recorder, error: &anyhow::Error) {
+        FAILURES.inc();
+        tracing::error!("the cluster could not be backed up: {error:#}");
+        events.send(Note {
+            about: ObjectReference {
+                api_version: Some("v1".into()),
+                kind: Some("Node".into()),
+                name: Some(self.node_name.clone()),
+                // As kubelets say it, and `kubectl describe node` looks for it.
+                uid: Some(self.node_name.clone()),
+                ..ObjectReference::default()
+            },
+            kind: EventType::Warning,
+            reason: "BackupFailed",
+            action: "Backup",
+            message: format!("The cluster could not be backed up: {error:#}"),
+        });
+    }
+
+    async fn save_when_due(&self) -> anyhow::Result<Location> {
+        let last = self.found().await?.pop().map(|(last, _)| last);
+        tokio::time::sleep(self.wait(last, time::now())).await;
+        let file = self.folder.join(&time::now().strftime(NAME).to_string());
+        if let Location::File(folder) = &self.folder {
+            let made = tokio::fs::create_dir_all(folder).await;
+            made.with_context(|| format!("cannot make {}", folder.display()))?;
+        }
+        super::save(&self.data, &file, &self.s3).await?;
+        let found = self.found().await?;
+        for (_, old) in &found[..found.len().saturating_sub(self.keep)] {
+            // Who may not delete, as with a lock against ransomware, still has a new backup.
+            if let Err(error) = self.folder.join(old).remove(&self.s3).await {
+                tracing::warn!("an old backup stays: {error:#}");
+            }
+        }
+        Ok(file)
+    }
+
+    /// How long it is until the next one is due.
+    fn wait(&self, last: Option<Timestamp>, now: Timestamp) -> Duration {
+        let Some(last) = last else { return Duration::ZERO };
+        // The clock may have been set back since.
+        let age = u64::try_from(now.as_second() - last.as_second()).unwrap_or(0);
+        self.every.saturating_sub(Duration::from_secs(age))
+    }
+
+    /// Times and names of the backups that are there, the oldest first.
+    async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
+        let names = self.folder.list(&self.s3).await?.into_iter();
+        let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
+        found.sort_unstable();
+        Ok(found)
+    }
+}
+
+fn time_of(name: &str) -> Option<Timestamp> {
+    Some(DateTime::strptime(NAME, name).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp())
+}
+
+/// The time between two backups, as Go writes durations.
+pub(crate) fn every(text: &str) -> anyhow::Result<Duration> {
+    let seconds = bootstrap_token::ttl(text)?;
+    Ok(Duration::from_secs(seconds.context("the time between two backups is 0")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backup_is_due_when_the_last_one_is_old() {
+        let folder = tempfile::tempdir().unwrap();
+        let schedule = Schedule {
+            folder: Location::File(folder.path().join("backups")),
+            s3: Variables::new(),
+            every: "1h30m".into(),
+            keep: 2,
+        };
+        let keeper = Keeper::new(&schedule, folder.path(), "m1").unwrap();
+        assert_eq!(keeper.found().await.unwrap(), [], "there is not even a folder");
+        std::fs::create_dir(folder.path().join("backups")).unwrap();
+        for name in ["cluster-20260102T110000Z.tar", "cluster-20260102T100000Z.tar", "other.tar"] {
+            std::fs::write(folder.path().join("backups").join(name), "").unwrap();
+        }
+        let found = keeper.found().await.unwrap();
+        assert_eq!(found.len(), 2);
+        let now: Timestamp = "2026-01-02T12:00:00Z".parse().unwrap();
+        assert_eq!(keeper.wait(None, now), Duration::ZERO, "there is none");
+        assert_eq!(keeper.wait(Some(found[1].0), now), Duration::from_secs(1_800));
+        assert!(every("0").is_err() && every("daily").is_err());
+    }
+}

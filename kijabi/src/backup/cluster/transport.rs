@@ -1,0 +1,142 @@
+//! What the library for buckets needs besides: HTTP, TLS and hashes, by what this program has anyway.
+//! Its own choice would bring a second HTTP client and TLS stack.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::TryFutureExt as _;
+use http_body_util::BodyExt as _;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector as Connector;
+use hyper_util::rt::TokioExecutor;
+use object_store::client::{
+    CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
+    HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
+    HttpService, Signer, SigningAlgorithm,
+};
+use object_store::{ClientOptions, Error, Result};
+use ring::{digest, hmac};
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+
+use crate::setup::pem;
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// How long a store may take to begin an answer, which is after all of a part has gone up.
+const ANSWER_MAX: Duration = Duration::from_secs(120);
+
+/// A client of the system's authorities and some more.
+#[derive(Clone, Debug)]
+pub(super) struct Https(Client<HttpsConnector<Connector>, HttpRequestBody>);
+
+// === impl Https ===
+
+impl Https {
+    /// `more` are certificates as PEM.
+    pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        for der in more.map(pem::certificates).transpose()?.unwrap_or_default() {
+            roots.add(CertificateDer::from(der)).context("an authority's certificate")?;
+        }
+        let tls =
+            rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let mut connector = Connector::new();
+        connector.set_connect_timeout(Some(CONNECT_MAX));
+        connector.set_nodelay(true);
+        connector.enforce_http(false);
+        let connector = hyper_rustls::HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_or_http()
+            .enable_http1()
+            .wrap_connector(connector);
+        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
+    }
+}
+
+impl HttpConnector for Https {
+    fn connect(&self, _options: &ClientOptions) -> Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Https {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let sent = self.0.request(request).map_err(|error| {
+            let kind =
+                if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
+            HttpError::new(kind, std::io::Error::other(format!("{:#}", anyhow::Error::new(error))))
+        });
+        let answer = tokio::time::timeout(ANSWER_MAX, sent).await;
+        let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))??;
+        let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
+        Ok(answer.map(|body| HttpResponseBody::new(body.map_err(broken))))
+    }
+}
+
+/// Hashes by ring.
+#[derive(Debug)]
+pub(super) struct Hashes;
+
+/// What was hashed, and the hash once it was asked for.
+struct Sha256(digest::Context, Option<digest::Digest>);
+struct HmacSha256(hmac::Context, Option<hmac::Tag>);
+
+impl Hashes {
+    pub(super) fn provider() -> Arc<dyn CryptoProvider> {
+        Arc::new(Self)
+    }
+}
+
+impl CryptoProvider for Hashes {
+    fn digest(&self, algorithm: DigestAlgorithm) -> Result<Box<dyn DigestContext>> {
+        match algorithm {
+            DigestAlgorithm::Sha256 => {
+                Ok(Box::new(Sha256(digest::Context::new(&digest::SHA256), None)))
+            }
+            other => Err(unknown(&other)),
+        }
+    }
+
+    fn hmac(&self, algorithm: DigestAlgorithm, secret: &[u8]) -> Result<Box<dyn HmacContext>> {
+        match algorithm {
+            DigestAlgorithm::Sha256 => {
+                let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+                Ok(Box::new(HmacSha256(hmac::Context::with_key(&key), None)))
+            }
+            other => Err(unknown(&other)),
+        }
+    }
+
+    fn sign(&self, algorithm: SigningAlgorithm, _pem: &[u8]) -> Result<Box<dyn Signer>> {
+        // Stores of Amazon's kind sign with hashes alone.
+        Err(unknown(&algorithm))
+    }
+}
+
+fn unknown(algorithm: &impl std::fmt::Debug) -> Error {
+    Error::NotSupported { source: format!("{algorithm:?}").into() }
+}
+
+impl DigestContext for Sha256 {
+    fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn finish(&mut self) -> Result<&[u8]> {
+        Ok(digest::Digest::as_ref(self.1.insert(self.0.clone().finish())))
+    }
+}
+
+impl HmacContext for HmacSha256 {
+    fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn finish(&mut self) -> Result<&[u8]> {
+        Ok(hmac::Tag::as_ref(self.1.insert(self.0.clone().sign())))
+    }
+}

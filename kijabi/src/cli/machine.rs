@@ -1,0 +1,258 @@
+//! Flags of the commands that make, join and take out machines: kubeadm's where it has them.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::backup::cluster::Location;
+use crate::cli::DataDir;
+use crate::cli::ingress::IngressPorts;
+
+/// How often node agents renew their Leases.
+const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
+
+/// Range of all pods' addresses, unless somebody says otherwise.
+pub(crate) const POD_NETWORK_CIDR: &str = "172.16.0.0/16";
+pub(crate) const SERVICE_CIDR: &str = "10.96.0.0/16";
+pub(crate) const SERVICE_DNS_DOMAIN: &str = "cluster.local";
+
+/// What `init` and `join` need to know of this machine.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Machine {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+    /// A YAML file with any of these flags, as `flag-name: value`; the command line comes first.
+    #[arg(long)]
+    pub(crate) config: Option<PathBuf>,
+    /// This node's name; the host name if not given.
+    #[arg(long)]
+    pub(crate) node_name: Option<String>,
+    /// This machine's address for the others; that of the default route if not given.
+    #[arg(long)]
+    pub(crate) apiserver_advertise_address: Option<IpAddr>,
+    /// Port of the API server.
+    #[arg(long, default_value_t = 6443)]
+    pub(crate) apiserver_bind_port: u16,
+    /// More names and addresses for the API server's certificate.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) apiserver_cert_extra_sans: Vec<String>,
+    /// A flag of kube-apiserver for this machine, such as audit-log-path=/var/log/audit.log; may be
+    /// repeated.
+    #[arg(long, alias = "kube-apiserver-arg", value_name = "NAME=VALUE")]
+    pub(crate) apiserver_arg: Vec<String>,
+    /// Port of the node agent's server.
+    #[arg(long, default_value_t = 10250)]
+    pub(crate) kubelet_port: u16,
+    /// Port on loopback that leads to whichever API server is ready.
+    #[arg(long, default_value_t = crate::setup::settings::LOCAL_API_PORT)]
+    pub(crate) local_api_port: u16,
+    /// Ports at which a machine with the control plane serves Ingresses, once there are any, or `none`.
+    #[arg(long, default_value_t)]
+    pub(crate) ingress_ports: IngressPorts,
+    /// CRI socket of a container runtime to use instead of an own containerd.
+    #[arg(long, alias = "cri-socket")]
+    pub(crate) container_runtime_endpoint: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) plugins: crate::cli::plugin_flags::PluginFlags,
+    /// Key that the control plane's certificates are uploaded or fetched with.
+    #[arg(long)]
+    pub(crate) certificate_key: Option<String>,
+    /// Checks whose errors are shown as warnings, by name, such as Swap; `all` means all.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) ignore_preflight_errors: Vec<String>,
+    /// Folder that the cluster is backed up to by itself, or s3://BUCKET/KEY; only one machine does
+    /// it at a time. Each cluster needs its own: old backups in there are removed.
+    #[arg(long)]
+    pub(crate) backup_dir: Option<Location>,
+    /// Time between two of these backups.
+    #[arg(long, default_value = "12h", requires = "backup_dir")]
+    pub(crate) backup_every: String,
+    /// How many of them are kept in the folder.
+    #[arg(long, default_value_t = 5, requires = "backup_dir",
+        value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) backup_keep: u32,
+    /// Run in the background without systemd.
+    #[arg(long)]
+    pub(crate) detached: bool,
+    /// Where to link the administrator's kubeconfig.
+    #[arg(long, default_value = "/etc/kubernetes/admin.conf")]
+    pub(crate) admin_kubeconfig: PathBuf,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Init {
+    #[command(flatten)]
+    pub(crate) machine: Machine,
+    /// The token that other machines join with; a random one if not given.
+    #[arg(long)]
+    pub(crate) token: Option<String>,
+    /// How long the token counts, such as 24h; 0 means for ever.
+    #[arg(long, default_value = "24h0m0s")]
+    pub(crate) token_ttl: String,
+    /// Range of all pods' addresses; 172.16.0.0/16 if not given.
+    #[arg(long)]
+    pub(crate) pod_network_cidr: Option<String>,
+    /// Range of services' addresses; 10.96.0.0/16 if not given.
+    #[arg(long)]
+    pub(crate) service_cidr: Option<String>,
+    /// The cluster's DNS domain; cluster.local if not given.
+    #[arg(long)]
+    pub(crate) service_dns_domain: Option<String>,
+    /// How long a node may be silent until it counts as lost and its pods go elsewhere, such as 20s;
+    /// nodes report every 10 s. 50s if not given.
+    #[arg(long, value_parser = grace_period)]
+    pub(crate) node_monitor_grace_period: Option<String>,
+    /// Upload the control plane's certificates, so that more machines can carry it.
+    #[arg(long)]
+    pub(crate) upload_certs: bool,
+    /// Encrypt Secrets in the store with a new key, which joining machines and backups receive.
+    #[arg(long)]
+    pub(crate) secrets_encryption: bool,
+    /// Bring a cluster back from this file or s3://BUCKET/KEY, which `kijabi backup cluster` has made.
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "pod_network_cidr",
+            "service_cidr",
+            "service_dns_domain",
+            "node_monitor_grace_period",
+        ]
+    )]
+    pub(crate) from_backup: Option<Location>,
+    /// Go on with the stopped cluster of kubeadm on this machine; its files are only read.
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "/etc/kubernetes",
+        conflicts_with_all = ["from_backup", "service_cidr", "service_dns_domain"]
+    )]
+    pub(crate) from_kubeadm: Option<PathBuf>,
+    /// Go on with the stopped cluster of k3s on this machine; its files are only read.
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "/var/lib/rancher/k3s/server",
+        conflicts_with_all = ["from_backup", "from_kubeadm", "service_cidr", "service_dns_domain"]
+    )]
+    pub(crate) from_k3s: Option<PathBuf>,
+    /// With --from-kubeadm or --from-k3s: take the objects from this snapshot of etcd.
+    #[arg(long, value_name = "FILE", conflicts_with = "from_backup")]
+    pub(crate) etcd_snapshot: Option<PathBuf>,
+}
+
+/// A duration that no node that is well exceeds.
+fn grace_period(text: &str) -> Result<String, String> {
+    match crate::cli::duration(text)? {
+        period if period > NODE_REPORTS_EVERY => Ok(text.to_owned()),
+        _ => Err("nodes report every 10 s: give a longer time".to_owned()),
+    }
+}
+
+/// What `kijabi backup cluster` is given.
+#[derive(Args, Debug)]
+pub(crate) struct BackupCluster {
+    /// File to write, or s3://BUCKET/KEY.
+    pub(crate) file: Location,
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Join {
+    /// Address and port of an API server of the cluster.
+    pub(crate) server: String,
+    #[command(flatten)]
+    pub(crate) machine: Machine,
+    /// A token of the cluster.
+    #[arg(long)]
+    pub(crate) token: String,
+    /// Hash of the public key of the cluster's authority, as `kijabi init` prints it.
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) discovery_token_ca_cert_hash: Vec<String>,
+    /// Trust the token alone to tell the right cluster.
+    #[arg(long)]
+    pub(crate) discovery_token_unsafe_skip_ca_verification: bool,
+    /// Carry the control plane on this machine, too.
+    #[arg(long, requires = "certificate_key")]
+    pub(crate) control_plane: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Reset {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+    /// Do not ask.
+    #[arg(long, short)]
+    pub(crate) force: bool,
+}
+
+/// Manage the tokens that machines join with.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Token {
+    /// Make a token count.
+    Create {
+        #[command(flatten)]
+        data: DataDir,
+        /// The token; a random one if not given.
+        token: Option<String>,
+        /// How long it counts, such as 24h; 0 means for ever.
+        #[arg(long, default_value = "24h0m0s")]
+        ttl: String,
+        /// What it is for.
+        #[arg(long, default_value = "")]
+        description: String,
+        /// Print the command that a machine joins with, instead of the token.
+        #[arg(long)]
+        print_join_command: bool,
+        /// Key of uploaded certificates: the printed command then joins the control plane.
+        #[arg(long)]
+        certificate_key: Option<String>,
+    },
+    /// Print the tokens.
+    List {
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Make tokens count no more.
+    Delete {
+        #[command(flatten)]
+        data: DataDir,
+        /// Tokens or their ids.
+        #[arg(required = true)]
+        tokens: Vec<String>,
+    },
+    /// Print a random token that does not count yet.
+    Generate,
+}
+
+/// Look after the certificates of a machine.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Certs {
+    /// Print when each certificate of this machine ends. All but authorities renew themselves.
+    CheckExpiration {
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Upload the control plane's certificates for two hours and print the key to fetch them with.
+    Upload {
+        #[command(flatten)]
+        data: DataDir,
+        /// The key; a random one if not given.
+        #[arg(long)]
+        certificate_key: Option<String>,
+    },
+    /// Print a random certificate key.
+    CertificateKey,
+}

@@ -1,0 +1,194 @@
+//! Going on with a cluster that kubeadm or k3s has made: `kijabi init --from-kubeadm`, `--from-k3s`.
+//!
+//! Owns: what is taken over and in which order. Everything of the old cluster is only read, so that it
+//! can be started again. A newcomer's trap: its control plane must have stopped, and all that is known of
+//! it comes from its files.
+
+mod arguments;
+mod k3s;
+mod kubeadm;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use anyhow::{Context as _, bail, ensure};
+use k8s_openapi::jiff::Timestamp;
+use kijabi_server::backup::{HashCheck, Import, Source};
+use x509_parser::extensions::GeneralName;
+
+use crate::backup::cluster as cluster_backup;
+use crate::cli::machine as flags;
+use crate::run::up;
+use crate::setup::settings::{Cluster, Settings};
+use crate::setup::{encryption, say, sealed};
+pub(crate) use k3s::release_nodes;
+
+/// What a certificate of an API server is always for, before the cluster's domain.
+const SERVICE_NAME: &str = "kubernetes.default.svc.";
+const USUAL_DOMAIN: &str = "cluster.local";
+
+/// A cluster that is to go on here.
+pub(crate) struct Old {
+    pub(crate) cluster: Cluster,
+    /// How clients know its API servers.
+    pub(crate) names: Vec<String>,
+    /// This machine's address, as far as the old cluster says it.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) port: Option<u16>,
+    /// The keys, by their names in our folder.
+    files: BTreeMap<String, Vec<u8>>,
+    objects: Import,
+    /// Settings that have no counterpart here.
+    left_out: Vec<String>,
+}
+
+/// Reads what the flags of `init` name, if they name an old cluster.
+pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
+    let snapshot = args.etcd_snapshot.as_deref();
+    let old = match (&args.from_kubeadm, &args.from_k3s) {
+        (Some(folder), _) => kubeadm::read(folder, snapshot),
+        (_, Some(folder)) => k3s::read(folder, Path::new(k3s::SETTINGS), snapshot),
+        _ => {
+            ensure!(snapshot.is_none(), "--etcd-snapshot is for --from-kubeadm or --from-k3s");
+            return Ok(None);
+        }
+    };
+    old.map(Some)
+}
+
+// === impl Old ===
+
+impl Old {
+    /// When it was last written to, which does not change any more.
+    pub(crate) fn time(&self) -> anyhow::Result<Timestamp> {
+        let file = if self.objects.path.is_dir() {
+            database(&self.objects.path)
+        } else {
+            self.objects.path.clone()
+        };
+        let written = file.metadata().and_then(|metadata| metadata.modified());
+        let written = written.with_context(|| format!("cannot read {}", file.display()))?;
+        let seconds = written.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        Timestamp::from_second(seconds.try_into()?).context("the time of the old cluster's data")
+    }
+
+    /// Makes its keys and objects those of the machine with this data folder.
+    /// [`cluster_backup::put_in_place`] finishes it, once the settings are kept.
+    pub(crate) fn take_over(&self, data: &Path, settings: &Settings) -> anyhow::Result<()> {
+        let source = self.objects.open().context("the old cluster's objects")?;
+        let is_snapshot = !self.objects.path.is_dir();
+        if !is_snapshot {
+            check_alone(&source)?;
+        }
+        let mut found = None;
+        cluster_backup::staged(data, |staging| {
+            // Whoever took a snapshot may have let the old cluster go on.
+            cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
+            let survey = survey::Survey::of(&staging.join(up::STORE_FOLDER))?;
+            if !self.files.contains_key(encryption::FILE) {
+                survey.check()?;
+            }
+            found = Some(survey);
+            let pki = data.join(up::PKI_FOLDER);
+            self.files.iter().try_for_each(|(file, text)| sealed::write_file(&pki, file, text))
+        })?;
+        let survey = found.context("the store was looked at")?;
+        say(format_args!("[takeover] {} objects are here", survey.objects()));
+        if let Some(kinds) = survey.unserved() {
+            say(format_args!(
+                "[takeover] kept in the store, but not served by this version: {kinds}"
+            ));
+        }
+        if !self.left_out.is_empty() {
+            say(format_args!(
+                "[takeover] settings that were not taken over (see --apiserver-arg): {}",
+                self.left_out.join(", ")
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The range that is served on, of those of `flag`: a cluster with addresses of both families has one
+/// for each. The other one is noted as left out.
+fn served_range(
+    flag: &str,
+    ranges: &[String],
+    left_out: &mut Vec<String>,
+) -> anyhow::Result<String> {
+    let is_v4 = |range: &str| {
+        let address = range.split_once('/').map_or(range, |(address, _)| address);
+        address.trim().parse::<Ipv4Addr>().is_ok()
+    };
+    let [first, others @ ..] = ranges else { bail!("--{flag} is empty") };
+    ensure!(
+        is_v4(first),
+        "the old cluster's --{flag} is {}: its pods and services are known by IPv6 addresses, which this version \
+         does not serve",
+        ranges.join(",")
+    );
+    left_out.extend(others.iter().map(|range| format!("{range} of --{flag}")));
+    Ok(first.trim().to_owned())
+}
+
+/// One of several members may lack what the others have.
+fn check_alone(source: &Source) -> anyhow::Result<()> {
+    let members = source.members()?;
+    ensure!(
+        members <= 1,
+        "the old cluster's etcd has {members} members, and the data of one may lack what the others have: start \
+         them again, save a snapshot (`kijabi backup save FILE --endpoints …`, or `etcdctl snapshot save FILE`), \
+         stop them, and add --etcd-snapshot=FILE"
+    );
+    Ok(())
+}
+
+fn database(folder: &Path) -> PathBuf {
+    folder.join("member/snap/db")
+}
+
+/// Where the old cluster's objects are: in etcd's data folder, or in a snapshot of it.
+fn objects(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Import> {
+    if let Some(path) = snapshot {
+        return Ok(Import { path: path.to_owned(), wal_dir: None, check: HashCheck::IfThere });
+    }
+    ensure!(
+        database(folder).is_file(),
+        "{} has no data of etcd; if etcd runs elsewhere, save a snapshot of it and add --etcd-snapshot=FILE",
+        folder.display()
+    );
+    Ok(Import { path: folder.to_owned(), wal_dir: None, check: HashCheck::Skipped })
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// The names and addresses in a certificate of the old API server, and the cluster's domain.
+fn names_in(certificate: &Path) -> anyhow::Result<(Vec<String>, String)> {
+    let pem = read(certificate)?;
+    let odd = || format!("{} is no certificate", certificate.display());
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok().with_context(odd)?;
+    let parsed = pem.parse_x509().ok().with_context(odd)?;
+    let Ok(Some(names)) = parsed.subject_alternative_name() else { bail!(odd()) };
+    let shown = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(bytes) => match bytes.len() {
+            4 => <[u8; 4]>::try_from(*bytes).ok().map(|it| IpAddr::from(it).to_string()),
+            _ => <[u8; 16]>::try_from(*bytes).ok().map(|it| IpAddr::from(it).to_string()),
+        },
+        _ => None,
+    };
+    let names: Vec<String> = names.value.general_names.iter().filter_map(shown).collect();
+    let domain = names.iter().find_map(|name| name.strip_prefix(SERVICE_NAME));
+    let domain = domain.unwrap_or(USUAL_DOMAIN).to_owned();
+    // These are in each certificate anyway.
+    let names =
+        names.into_iter().filter(|name| !name.starts_with("kubernetes") && name != "localhost");
+    Ok((names.collect(), domain))
+}

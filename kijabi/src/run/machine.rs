@@ -1,0 +1,377 @@
+//! `kijabi run`: the roles of one machine of a cluster, in this process.
+//!
+//! Owns: which roles run here, the order in which they start and stop, and that all of them start
+//! anew when their certificates have to be. Everything that talks to the Kubernetes API does so
+//! through the balancer, so that any API server may die.
+
+use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use kijabi_apiserver::ApiServer;
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_pki::{Pki, StorePki, write_private};
+use kijabi_server::Member;
+use kijabi_server::config::TlsFiles;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use super::balancer;
+use super::balancer::Balancer;
+use super::servers::Servers;
+use super::{holder, stored};
+use crate::backup::cluster::Keeper;
+use crate::cli;
+use crate::cli::machine as flags;
+use crate::run::{component, logging, up};
+use crate::setup::identity::NodeIdentity;
+use crate::setup::settings::{ControlPlane, Settings};
+use crate::setup::{encryption, expiry, skew};
+
+/// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
+const LOCAL_KUBECONFIG: &str = "local.conf";
+
+/// Runs the machine until `shutdown`, or until a role fails.
+pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
+    let data = up::folder(&args.data.data_dir)?;
+    let settings = Settings::load(&data)?.with_context(|| {
+        format!(
+            "{} is no machine of a cluster: `kijabi init` or `kijabi join` makes it one",
+            data.display()
+        )
+    })?;
+    let pid_file = data.join(up::PID_FILE);
+    let lock = crate::setup::lock::hold(&data)?;
+    std::fs::write(&pid_file, format!("{}\n", std::process::id()))
+        .context("cannot write the pid file")?;
+    logging::copy_for_kubectl(&data.join(up::AGENT_FOLDER));
+    // It stays while the roles start anew: clients wait in its queue.
+    let local = Arc::new(balancer::listen(settings.local_api_port).await?);
+    let ended = loop {
+        let term = shutdown.child();
+        let ended = match &settings.control_plane {
+            Some(plane) => control_plane(&settings, plane, &data, &local, &term).await,
+            None => worker(&settings, &data, &local, &term).await,
+        };
+        term.trigger();
+        if ended.is_err() || shutdown.is_triggered() {
+            break ended;
+        }
+        tracing::info!("certificates are due: the roles start anew");
+    };
+    let _ = std::fs::remove_file(&pid_file);
+    drop(lock);
+    ended
+}
+
+/// Store member, API server and their clients.
+async fn control_plane(
+    settings: &Settings,
+    plane: &ControlPlane,
+    data: &Path,
+    local: &Arc<TcpListener>,
+    term: &Shutdown,
+) -> anyhow::Result<()> {
+    let pki = data.join(up::PKI_FOLDER);
+    let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
+    let config = store_config(settings, plane, data, &store_pki);
+    stored::check(data)?;
+    let member = tokio::select! {
+        // The others may take long to come.
+        () = term.wait() => return Ok(()),
+        member = Member::start(config) => member?,
+    };
+    stored::note(data)?;
+    let store_ended = async { member.wait().await.context("the store stopped") };
+    let ended = with_store(settings, plane, data, local, term, store_ended).await;
+    // Whatever the reason is: a process must not end while the store is at work.
+    member.shutdown().await;
+    ended
+}
+
+async fn with_store(
+    settings: &Settings,
+    plane: &ControlPlane,
+    data: &Path,
+    local: &Arc<TcpListener>,
+    term: &Shutdown,
+    store_ended: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let api = ApiServer::start(apiserver_config(settings, plane, data)?).await?;
+    let pki = api.pki().clone();
+    write_private(&data.join(up::ADMIN_KUBECONFIG), pki.admin_kubeconfig()?.as_bytes())?;
+    let via_local = pki.admin_kubeconfig_via(local.local_addr().context("a bound socket")?)?;
+    write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
+    let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
+    let (clients, serving) = (term.child(), Serving::default());
+    let mut roles = Roles::default();
+    let servers = Servers::new(data, Some(own), &settings.node_name);
+    let known = servers.known(&settings.api_servers);
+    let others = known.iter().copied().filter(|server| *server != own).collect();
+    let look = skew::look(others, pki.ca_pem().to_owned(), true);
+    tasks::spawn_until("version skew", clients.clone(), look);
+    let balancer = Balancer::start(Arc::clone(local), known, pki.ca_pem(), &serving.0)?;
+    let via = (balancer, servers);
+    let running = async {
+        start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
+        tokio::select! {
+            () = term.wait() => Ok(()),
+            () = expiry::due(data) => Ok(()),
+            ended = roles.first_end() => ended,
+            () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
+        }
+    };
+    let ended = tokio::select! {
+        ended = running => ended,
+        ended = store_ended => ended,
+    };
+    // Clients that lead give their Leases back, if need be through another machine's API server.
+    clients.trigger();
+    roles.all_end().await;
+    api.shutdown().await;
+    ended
+}
+
+/// Scheduler, controllers and the node agent, each as a client with an identity of its own.
+async fn start_control_plane_clients(
+    settings: &Settings,
+    data: &Path,
+    pki: &Pki,
+    (balancer, servers): (Balancer, Servers),
+    stop: &Shutdown,
+    roles: &mut Roles,
+) -> anyhow::Result<()> {
+    let address = balancer.address();
+    let via = async |kubeconfig: &str| component::client_via(kubeconfig, address).await;
+
+    let node = via(&pki.node_kubeconfig(&settings.node_name)?).await?;
+    tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
+
+    let holder = holder::name(data, &settings.node_name)?;
+    let options = kijabi_scheduler::Options {
+        config: component::scheduler_config_in(data)?,
+        client: via(&pki.component_kubeconfig("system:kube-scheduler", None)?).await?,
+        identity: holder.clone(),
+    };
+    let term = stop.clone();
+    roles.start("the scheduler", async move { Ok(kijabi_scheduler::run(options, term).await?) });
+
+    let kubeconfig = pki.component_kubeconfig("system:kube-controller-manager", None)?;
+    let options = kijabi_controllers::Options {
+        client: via(&kubeconfig).await?,
+        anonymous_client: Some(component::anonymous_client(&kubeconfig, Some(address)).await?),
+        root_ca_pem: pki.ca_pem().to_owned(),
+        cluster_cidr: settings.cluster.pod_network_cidr.clone(),
+        cluster_signing: Some(up::cluster_signing(data)),
+        identity: holder.clone(),
+        node_monitor_grace_period: grace_period(settings)?,
+    };
+    let term = stop.clone();
+    roles
+        .start("the controllers", async move { Ok(kijabi_controllers::run(options, term).await?) });
+
+    let ports =
+        settings.control_plane.as_ref().map(|plane| plane.ingress_ports).unwrap_or_default();
+    let options = kijabi_ingress::Options {
+        client: via(&pki.component_kubeconfig(up::INGRESS_USER, None)?).await?,
+        address: settings.node_ip,
+        ports: (ports.0, ports.1),
+    };
+    let term = stop.clone();
+    roles.start(
+        "the ingress controller",
+        async move { Ok(kijabi_ingress::run(options, term).await?) },
+    );
+
+    let admin = via(&pki.admin_kubeconfig()?).await?;
+    if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
+        let keeper = Keeper::new(schedule, data, &settings.node_name)
+            .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
+        let keeping = keeper.run(admin.clone(), holder, stop.clone());
+        roles.start("the backups", async move {
+            keeping.await;
+            Ok(())
+        });
+    }
+    let label = up::label_control_plane(admin, settings.node_name.clone());
+    tasks::spawn_until("node role", stop.clone(), label);
+    let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
+    let files = NodeIdentity::new(data);
+    files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
+    start_agent(settings, data, node, &files, stop, roles)
+}
+
+fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
+    let Some(text) = &settings.cluster.node_monitor_grace_period else {
+        return Ok(kijabi_controllers::NODE_MONITOR_GRACE_PERIOD);
+    };
+    cli::duration(text).map_err(|why| anyhow::anyhow!("node-monitor-grace-period: {why}"))
+}
+
+/// The node agent alone.
+async fn worker(
+    settings: &Settings,
+    data: &Path,
+    local: &Arc<TcpListener>,
+    term: &Shutdown,
+) -> anyhow::Result<()> {
+    let files = NodeIdentity::new(data);
+    let ca_pem = files.ca_pem()?;
+    let servers = Servers::new(data, None, &settings.node_name);
+    let known = servers.known(&settings.api_servers);
+    let (stop, serving) = (term.child(), Serving::default());
+    let look = skew::look(known.clone(), ca_pem.clone(), false);
+    tasks::spawn_until("version skew", stop.clone(), look);
+    let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
+    let renewed = files.renew(&settings.node_name, settings.node_ip, balancer.address());
+    tokio::select! {
+        () = term.wait() => return Ok(()),
+        renewed = renewed => renewed?,
+    }
+    let node = files.client(balancer.address())?;
+    tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
+    let mut roles = Roles::default();
+    start_agent(settings, data, node, &files, &stop, &mut roles)?;
+    let ended = tokio::select! {
+        () = term.wait() => Ok(()),
+        () = expiry::due(data) => Ok(()),
+        ended = roles.first_end() => ended,
+    };
+    stop.trigger();
+    roles.all_end().await;
+    ended
+}
+
+fn start_agent(
+    settings: &Settings,
+    data: &Path,
+    client: kube::Client,
+    files: &NodeIdentity,
+    stop: &Shutdown,
+    roles: &mut Roles,
+) -> anyhow::Result<()> {
+    let folder = data.join(up::AGENT_FOLDER);
+    std::fs::create_dir_all(&folder).context("cannot make the agent's folder")?;
+    let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
+    config.cni.clone_from(&settings.cni);
+    config.kubelet_dir = settings.root_dir.clone().unwrap_or(config.kubelet_dir);
+    config.runtime_endpoint.clone_from(&settings.container_runtime_endpoint);
+    config.cluster_cidr = Some(settings.cluster.pod_network_cidr.clone());
+    config.cluster_domain.clone_from(&settings.cluster.service_dns_domain);
+    config.cluster_dns = up::dns_address(&settings.cluster.service_cidr);
+    config.node_ip = Some(settings.node_ip);
+    if settings.control_plane.is_some() {
+        config.components =
+            vec!["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+    }
+    let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
+    config.server = Some(files.server(bind));
+    let term = stop.clone();
+    roles.start("the node agent", async move { Ok(kijabi_agent::run(config, term).await?) });
+    Ok(())
+}
+
+fn store_config(
+    settings: &Settings,
+    plane: &ControlPlane,
+    data: &Path,
+    pki: &StorePki,
+) -> kijabi_server::Config {
+    let url = |port: u16| format!("https://{}", SocketAddr::new(settings.node_ip, port));
+    let tls = |(cert, key)| TlsFiles {
+        cert_file: Some(cert),
+        key_file: Some(key),
+        trusted_ca_file: Some(pki.ca()),
+        client_cert_auth: true,
+        ..TlsFiles::default()
+    };
+    let own = format!("{}={}", settings.node_name, url(plane.store_peer_port));
+    let joins = !plane.store_joins.is_empty();
+    kijabi_server::Config {
+        name: settings.node_name.clone(),
+        data_dir: data.join(up::STORE_FOLDER),
+        listen_client_urls: vec![up::store_socket(data), url(plane.store_client_port)],
+        advertise_client_urls: vec![url(plane.store_client_port)],
+        listen_peer_urls: vec![url(plane.store_peer_port)],
+        initial_advertise_peer_urls: vec![url(plane.store_peer_port)],
+        initial_cluster: if joins { plane.store_joins.clone() } else { own },
+        initial_cluster_existing: joins,
+        client_tls: tls(pki.server()),
+        peer_tls: tls(pki.peer()),
+        ..kijabi_server::Config::default()
+    }
+}
+
+fn apiserver_config(
+    settings: &Settings,
+    plane: &ControlPlane,
+    data: &Path,
+) -> anyhow::Result<kijabi_apiserver::Config> {
+    let service_cidr = settings.cluster.service_cidr.parse();
+    let flags = cli::SecurityFlags::of(&plane.apiserver_args).context("apiserver-args")?;
+    let mut config = flags.apply(kijabi_apiserver::Config {
+        listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
+        advertise_address: Some(settings.node_ip),
+        etcd_endpoints: vec![up::store_socket(data)],
+        pki_dir: data.join(up::PKI_FOLDER),
+        service_cidr: service_cidr.map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?,
+        cluster_domain: settings.cluster.service_dns_domain.clone(),
+        extra_names: plane.cert_extra_sans.clone(),
+        service_account_issuers: settings.cluster.service_account_issuers.clone(),
+        hostname: settings.node_name.clone(),
+        ..kijabi_apiserver::Config::default()
+    });
+    if config.encryption_provider_config.is_none() {
+        config.encryption_provider_config = encryption::find(&config.pki_dir);
+    }
+    Ok(config)
+}
+
+/// Ends the balancer when it is dropped, and not before: its clients need it to the last.
+#[derive(Debug, Default)]
+struct Serving(Shutdown);
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        self.0.trigger();
+    }
+}
+
+/// Roles that run beside each other; none of them ends before it is asked to.
+#[derive(Debug, Default)]
+struct Roles(JoinSet<anyhow::Result<()>>);
+
+// === impl Roles ===
+
+impl Roles {
+    fn start<F>(&mut self, name: &'static str, role: F)
+    where
+        F: Future<Output = anyhow::Result<()>> + Send + 'static,
+    {
+        let handle = tasks::spawn(name, role);
+        self.0.spawn(async move {
+            let result = handle.await.with_context(|| format!("{name} panicked"))?;
+            result.with_context(|| format!("{name} stopped"))
+        });
+    }
+
+    /// What the first role to end has to say.
+    async fn first_end(&mut self) -> anyhow::Result<()> {
+        match self.0.join_next().await {
+            Some(ended) => ended.context("a role panicked").and_then(|result| result),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits for those that were asked to end.
+    async fn all_end(&mut self) {
+        while let Some(ended) = self.0.join_next().await {
+            if let Err(error) = ended.context("a role panicked").and_then(|result| result) {
+                tracing::warn!("{error:#}");
+            }
+        }
+    }
+}

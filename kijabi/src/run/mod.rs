@@ -1,0 +1,14 @@
+//! Running roles: one by itself, all of one machine, or a whole cluster in this process.
+
+pub(crate) mod balancer;
+pub(crate) mod component;
+pub(crate) mod down;
+pub(crate) mod holder;
+pub(crate) mod logging;
+pub(crate) mod machine;
+pub(crate) mod probe;
+pub(crate) mod roles;
+pub(crate) mod servers;
+pub(crate) mod serving;
+pub(crate) mod stored;
+pub(crate) mod up;

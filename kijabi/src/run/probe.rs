@@ -1,0 +1,103 @@
+//! Asks API servers whether they are ready, and tells those that are slow from those that are gone.
+//!
+//! Owns: the requests to `/readyz`, each on a connection that is kept, and what silence means. Must
+//! not know: what follows from an answer. A newcomer's trap: a busy server may be silent for long,
+//! but the kernel of its machine takes connections all the same; one that is cut off or without
+//! power takes none.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::{Either, select};
+use kube::Client;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+/// A server that needs longer is not ready. That is found out twice before clients leave it: a busy
+/// machine is slow now and then.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// After so much silence it is found out whether the machine is there at all.
+pub(crate) const ANSWER_SOON: Duration = Duration::from_millis(150);
+/// How long a machine may take to accept a connection. Its kernel does that, however busy it is.
+const ACCEPT_MAX: Duration = Duration::from_millis(250);
+
+/// What was found out about a server, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    /// Nobody is there who accepts a connection.
+    Gone,
+    /// It is there, but not ready, or too slow to say so in time.
+    Alive,
+    /// It says that it is ready.
+    Ready,
+}
+
+/// A client of `/readyz` of many servers.
+pub(crate) struct Probe {
+    ca_der: Vec<Vec<u8>>,
+    clients: Mutex<BTreeMap<SocketAddr, Client>>,
+}
+
+impl Probe {
+    /// Servers must show a certificate of this authority.
+    pub(crate) fn new(ca_pem: &str) -> anyhow::Result<Self> {
+        Ok(Self { ca_der: crate::setup::pem::certificates(ca_pem)?, clients: Mutex::default() })
+    }
+
+    /// Looks at a server. It gets `patience` to say that it is ready, [`ANSWER_SOON`] at least.
+    pub(crate) async fn look(&self, server: SocketAddr, patience: Duration) -> Health {
+        let mut answer = pin!(self.ask(server));
+        if let Ok(health) = tokio::time::timeout(ANSWER_SOON, &mut answer).await {
+            return health;
+        }
+        match select(answer, pin!(accepts(server))).await {
+            Either::Left((health, _)) => health,
+            Either::Right((false, _)) => Health::Gone,
+            Either::Right((true, answer)) => {
+                let rest = patience.saturating_sub(ANSWER_SOON);
+                tokio::time::timeout(rest, answer).await.unwrap_or(Health::Alive)
+            }
+        }
+    }
+
+    async fn ask(&self, server: SocketAddr) -> Health {
+        let client = match self.client(server) {
+            Ok(client) => client,
+            Err(error) => {
+                tracing::warn!(%server, "the API server cannot be asked: {error:#}");
+                return Health::Gone;
+            }
+        };
+        let request = http::Request::get("/readyz").body(Vec::new()).expect("a path is a URI");
+        match client.request_text(request).await {
+            Ok(_) => Health::Ready,
+            Err(kube::Error::Api(_)) => Health::Alive,
+            // Perhaps only the connection that was kept has ended.
+            Err(_) if accepts(server).await => Health::Alive,
+            Err(_) => Health::Gone,
+        }
+    }
+
+    fn client(&self, server: SocketAddr) -> anyhow::Result<Client> {
+        let mut clients = self.clients.lock();
+        if let Some(client) = clients.get(&server) {
+            return Ok(client.clone());
+        }
+        let url = format!("https://{server}").parse().context("an address is part of a URL")?;
+        let mut config = kube::Config::new(url);
+        config.root_cert = Some(self.ca_der.clone());
+        config.connect_timeout = Some(ANSWER_MAX);
+        // The next turn asks again.
+        config.default_retry = false;
+        let client = Client::try_from(config)?;
+        clients.insert(server, client.clone());
+        Ok(client)
+    }
+}
+
+async fn accepts(server: SocketAddr) -> bool {
+    matches!(tokio::time::timeout(ACCEPT_MAX, TcpStream::connect(server)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,165 @@
+//! The roles, each started alone.
+//!
+//! Owns: from a role's flags to its settings. Must not know: how `kijabi up` joins them. A
+//! newcomer's trap: the store reads its own arguments (etcd's), see [`store`].
+
+mod agent;
+mod proxy;
+pub(crate) mod store;
+
+use anyhow::{Context as _, bail};
+use kijabi_apiserver::ApiServer;
+
+use crate::cli;
+use crate::cli::manual;
+use crate::cli::{Cli, Command};
+use crate::run::{component, down, logging, serving, up};
+use crate::{backup, container_image, demo, setup};
+
+/// Runs what the command line asks for.
+pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
+    match cli.command {
+        // main hands it its arguments unread, unless something stands before it.
+        Command::Store => {
+            bail!("`store` has to come first: it takes etcd's flags, such as --log-level")
+        }
+        Command::Kubeconfig(args) => return kubeconfig(&args),
+        Command::Completion { shell } => return manual::print_completion(shell),
+        Command::ManPages { folder } => return manual::write_pages(&folder),
+        Command::ContainerImage(args) => return container_image::write(&args),
+        _ => logging::start(&cli.log)?,
+    }
+    match cli.command {
+        Command::Up(args) => component::run(|shutdown| up::up(args, shutdown)),
+        Command::Down(args) => component::run(|_| down::down(args)),
+        Command::Init(args) => component::run(|_| setup::init(*args)),
+        Command::Join(args) => component::run(|_| setup::join(*args)),
+        Command::Run(args) => component::run(|shutdown| super::machine::run(args, shutdown)),
+        Command::Reset(args) => component::run(|_| setup::reset(args)),
+        Command::Token(args) => component::run(|_| setup::token(args)),
+        Command::Certs(args) => component::run(|_| setup::certs(args)),
+        Command::Apiserver(args) => component::run(|shutdown| apiserver(args, shutdown)),
+        Command::Scheduler(args) => component::run(|shutdown| scheduler(args, shutdown)),
+        Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),
+        Command::Ingress(args) => component::run(|shutdown| ingress(args, shutdown)),
+        Command::Agent(args) => component::run(|shutdown| agent::agent(*args, shutdown)),
+        Command::Backup(args) => backup::backup(args),
+        Command::Import(args) => backup::import(&args),
+        Command::Export(args) => backup::export(args),
+        Command::DemoImage(args) => component::run(|_| demo_image(args)),
+        Command::Bench(args) => component::run(|_| kijabi_benches::load::run(*args)),
+        Command::Store
+        | Command::Kubeconfig(_)
+        | Command::Completion { .. }
+        | Command::ManPages { .. }
+        | Command::ContainerImage(_) => unreachable!("handled above"),
+    }
+}
+
+fn kubeconfig(args: &cli::Kubeconfig) -> anyhow::Result<()> {
+    use std::io::Write as _;
+
+    let path = args.data.data_dir.join(up::ADMIN_KUBECONFIG);
+    let text = std::fs::read(&path)
+        .with_context(|| format!("cannot read {} (is the cluster running?)", path.display()))?;
+    std::io::stdout().write_all(&text).context("cannot write to standard output")
+}
+
+async fn demo_image(args: cli::DemoImage) -> anyhow::Result<()> {
+    if let Some(output) = &args.output {
+        return demo::write(output, &args.name, &args.server);
+    }
+    let tar = demo::image(&args.name, &args.server)?;
+    let agent = args.data.data_dir.join(up::AGENT_FOLDER);
+    kijabi_agent::image::import::import_into(&agent, &tar)
+        .await
+        .with_context(|| format!("cannot import {}", args.name))
+}
+
+async fn apiserver(
+    args: cli::Apiserver,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let config = kijabi_apiserver::Config {
+        etcd_endpoints: args.etcd_servers,
+        pki_dir: args.cert_dir,
+        service_account_issuers: args.service_account_issuer,
+        api_audiences: args.api_audiences,
+        service_account_signing_key_file: args.service_account_signing_key_file,
+        service_account_key_files: args.service_account_key_file,
+        ..args.api.config()?
+    };
+    let server = ApiServer::start(config).await?;
+    tracing::info!(address = %server.local_addr(), "the API server serves");
+    if let Some(path) = &args.admin_kubeconfig {
+        kijabi_pki::write_private(path, server.pki().admin_kubeconfig()?.as_bytes())?;
+    }
+    tokio::select! {
+        () = shutdown.wait() => {
+            server.shutdown().await;
+            Ok(())
+        }
+        () = server.wait() => Err(anyhow::anyhow!("the API server stopped")),
+    }
+}
+
+async fn scheduler(
+    args: cli::Scheduler,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let config = component::scheduler_config(args.config.as_deref())?;
+    let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
+    let kubeconfig =
+        kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
+    let client = component::client_of_file(kubeconfig).await?;
+    let anonymous =
+        component::anonymous_client(&std::fs::read_to_string(kubeconfig)?, None).await?;
+    args.serving.start(serving::SCHEDULER_PORT, anonymous, &shutdown).await?;
+    let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
+    Ok(kijabi_scheduler::run(options, shutdown).await?)
+}
+
+async fn ingress(
+    args: cli::Ingress,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let client = component::client_of_file(&args.kubeconfig).await?;
+    let ports = (args.ports.0, args.ports.1);
+    let options = kijabi_ingress::Options { client, address: args.address, ports };
+    Ok(kijabi_ingress::run(options, shutdown).await?)
+}
+
+async fn controllers(
+    args: cli::ControllerManager,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let client = component::client_of_file(&args.kubeconfig).await?;
+    let kubeconfig = std::fs::read_to_string(&args.kubeconfig)?;
+    let anonymous = component::anonymous_client(&kubeconfig, None).await?;
+    args.serving.start(serving::CONTROLLER_MANAGER_PORT, anonymous.clone(), &shutdown).await?;
+    let root_ca_pem = std::fs::read_to_string(&args.root_ca_file)
+        .with_context(|| format!("cannot read {}", args.root_ca_file.display()))?;
+    let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
+    let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {
+        cert_file,
+        key_file,
+        duration: args.cluster_signing_duration,
+    });
+    let options = kijabi_controllers::Options {
+        client,
+        anonymous_client: args.use_service_account_credentials.then_some(anonymous),
+        root_ca_pem,
+        cluster_cidr: args.cluster_cidr,
+        cluster_signing,
+        identity: election_identity(),
+        node_monitor_grace_period: args.node_monitor_grace_period,
+    };
+    Ok(kijabi_controllers::run(options, shutdown).await?)
+}
+
+/// Who this process is in a leader election: two on one host must not be taken for one. (A whole
+/// `kijabi up` uses its node's name: its data folder is locked, so there is only one, and after a
+/// crash it need not wait for its own Lease to expire.)
+fn election_identity() -> String {
+    format!("{}_{:016x}", component::host_name(), kijabi_common::rng::positive_i64())
+}

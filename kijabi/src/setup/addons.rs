@@ -1,0 +1,57 @@
+//! The DaemonSet `kube-proxy` and the Deployment `coredns`, with kubeadm's names and labels. Agents
+//! report their own service proxy and DNS server as those pods (`kijabi_agent::components`).
+
+use anyhow::Context as _;
+use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DNS, PROXY};
+use kube::Client;
+use serde_json::{Value, json};
+
+/// Creates both, unless there are objects of their names.
+pub(crate) async fn create(client: &Client) -> anyhow::Result<()> {
+    let mut proxy = workload(PROXY, "kube-proxy", "system-node-critical");
+    let pod = &mut proxy["spec"]["template"]["spec"];
+    pod["hostNetwork"] = json!(true);
+    pod["tolerations"] = json!([{"operator": "Exists"}]);
+    post(client, "daemonsets", &proxy).await.context("cannot create the DaemonSet kube-proxy")?;
+
+    let mut dns = workload(DNS, "kube-dns", "system-cluster-critical");
+    dns["spec"]["replicas"] = json!(2);
+    dns["spec"]["template"]["spec"]["tolerations"] = json!([
+        {"key": "CriticalAddonsOnly", "operator": "Exists"},
+        {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
+    ]);
+    post(client, "deployments", &dns).await.context("cannot create the Deployment coredns")
+}
+
+fn workload(name: &str, app: &str, priority_class: &str) -> Value {
+    let labels = json!({"k8s-app": app});
+    let description = "Shows the state of a part of the Kijabi agent, which runs on every node with \
+                       or without these pods. They have no container.";
+    json!({
+        "metadata": {
+            "name": name,
+            "labels": labels,
+            "annotations": {"kubernetes.io/description": description},
+        },
+        "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {
+                "metadata": {"labels": labels},
+                "spec": {
+                    "containers": [{"name": name, "image": ADDON_IMAGE}],
+                    "nodeSelector": {AGENT_LABEL: "true"},
+                    "priorityClassName": priority_class,
+                },
+            },
+        },
+    })
+}
+
+async fn post(client: &Client, resource: &str, object: &Value) -> anyhow::Result<()> {
+    let path = format!("/apis/apps/v1/namespaces/kube-system/{resource}?fieldManager=kijabi-init");
+    let request = http::Request::post(path).header("content-type", "application/json");
+    match client.request_text(request.body(object.to_string().into_bytes())?).await {
+        Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
+        created => Ok(created.map(drop)?),
+    }
+}

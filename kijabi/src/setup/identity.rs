@@ -1,0 +1,162 @@
+//! Who this machine's node agent is: its certificates, in the folder `node`.
+//!
+//! Owns: the files and when they are made anew. A machine with the control plane has the cluster's
+//! authority and puts its own certificates here; a worker asks for them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kijabi_common::clock;
+use kijabi_pki::write_private;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::config::AuthInfo;
+use kube::{Api, Client};
+use serde_json::json;
+
+use super::csr;
+use super::csr::Purpose;
+use super::expiry;
+
+/// The files of one node.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeIdentity {
+    folder: PathBuf,
+}
+
+// === impl NodeIdentity ===
+
+impl NodeIdentity {
+    pub(crate) fn new(data: &Path) -> Self {
+        Self { folder: data.join("node") }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.join(name)
+    }
+
+    fn put(&self, name: &str, text: &str) -> anyhow::Result<()> {
+        std::fs::create_dir_all(&self.folder)
+            .with_context(|| format!("cannot make {}", self.folder.display()))?;
+        Ok(write_private(&self.path(name), text.as_bytes())?)
+    }
+
+    fn read(&self, name: &str) -> anyhow::Result<String> {
+        let path = self.path(name);
+        std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    /// The cluster's authority.
+    pub(crate) fn ca_pem(&self) -> anyhow::Result<String> {
+        self.read("ca.crt")
+    }
+
+    /// Keeps what a join has brought: the authority, and the certificate for the API servers.
+    pub(crate) fn put_client(&self, signed: &csr::Signed, ca_pem: &str) -> anyhow::Result<()> {
+        self.put("ca.crt", ca_pem)?;
+        // One file, as the kubelet keeps it: a crash leaves the old pair or the new one.
+        self.put("client.pem", &format!("{}{}", signed.cert_pem, signed.key_pem))
+    }
+
+    /// Whether a join got as far as a certificate.
+    pub(crate) fn is_known(&self) -> bool {
+        self.path("client.pem").exists() && self.path("ca.crt").exists()
+    }
+
+    /// Whether the API servers still accept the client certificate.
+    pub(crate) fn can_authenticate(&self) -> bool {
+        expiry::is_valid(&self.path("client.pem"))
+    }
+
+    /// Keeps the certificate of the node's own server.
+    pub(crate) fn put_serving(&self, cert: &str, key: &str, ca_pem: &str) -> anyhow::Result<()> {
+        self.put("ca.crt", ca_pem)?;
+        self.put("serving.key", key)?;
+        self.put("serving.crt", cert)
+    }
+
+    /// The node agent's server at `bind`.
+    pub(crate) fn server(&self, bind: SocketAddr) -> kijabi_agent::ServerConfig {
+        kijabi_agent::ServerConfig {
+            bind,
+            cert: self.path("serving.crt"),
+            key: self.path("serving.key"),
+            client_ca: self.path("ca.crt"),
+        }
+    }
+
+    /// A client of the API at `server` that is this node.
+    pub(crate) fn client(&self, server: SocketAddr) -> anyhow::Result<Client> {
+        let pair = self.path("client.pem").display().to_string();
+        let auth = AuthInfo {
+            client_certificate: Some(pair.clone()),
+            client_key: Some(pair),
+            ..AuthInfo::default()
+        };
+        super::api_client(server, Some(&self.ca_pem()?), auth)
+    }
+
+    /// Asks for the certificates that are missing or near their end, through the API at `server`.
+    ///
+    /// A failure is an error only if the node cannot work with the certificates it has; otherwise
+    /// the next check of their expiry tries again.
+    pub(crate) async fn renew(
+        &self,
+        node: &str,
+        address: IpAddr,
+        server: SocketAddr,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            self.can_authenticate(),
+            "this node's certificate has expired: run `kijabi join` again with a new token; its pods stay"
+        );
+        match self.request_due(node, address, server).await {
+            Err(error) if expiry::is_valid(&self.path("serving.crt")) => {
+                tracing::warn!("cannot renew the node's certificates: {error:#}");
+                Ok(())
+            }
+            renewed => renewed,
+        }
+    }
+
+    async fn request_due(
+        &self,
+        node: &str,
+        address: IpAddr,
+        server: SocketAddr,
+    ) -> anyhow::Result<()> {
+        let ca_pem = self.ca_pem()?;
+        let now = clock::wall_ms() / 1_000;
+        if expiry::is_due(&self.path("client.pem"), now) {
+            let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await?;
+            self.put_client(&signed, &ca_pem)?;
+        }
+        if expiry::is_due(&self.path("serving.crt"), now) {
+            let client = self.client(server)?;
+            announce(&client, node, address).await?;
+            let signed = csr::sign(&client, node, Purpose::Serving(address)).await?;
+            self.put_serving(&signed.cert_pem, &signed.key_pem, &ca_pem)?;
+        }
+        Ok(())
+    }
+}
+
+/// Tells the cluster that the node has this address, which it must know before it signs a certificate
+/// for it. The agent says the rest once it runs.
+async fn announce(client: &Client, name: &str, address: IpAddr) -> anyhow::Result<()> {
+    let nodes: Api<Node> = Api::all(client.clone());
+    if nodes.get_opt(name).await.context("cannot look for the Node")?.is_none() {
+        let node = serde_json::from_value(json!({"metadata": {"name": name}}));
+        let node: Node = node.context("a name makes a Node")?;
+        nodes.create(&PostParams::default(), &node).await.context("cannot register the Node")?;
+    }
+    let addresses = json!([{"type": "InternalIP", "address": address.to_string()},
+                           {"type": "Hostname", "address": name}]);
+    let patch = Patch::Strategic(json!({"status": {"addresses": addresses}}));
+    nodes
+        .patch_status(name, &PatchParams::default(), &patch)
+        .await
+        .context("cannot say the Node's address")
+        .map(|_| ())
+}

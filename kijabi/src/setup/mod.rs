@@ -1,0 +1,63 @@
+//! Machines of a cluster: how one is made, joined and taken out.
+//!
+//! Owns: `kijabi init`, `join`, `reset`, `token` and `certs`, in kubeadm's form where kubeadm
+//! has one, so that what people know and what is written about it holds. `init` and `join` prepare
+//! the data folder and start `run`, which does the work and comes back after a reboot.
+
+pub(crate) mod addons;
+pub(crate) mod bootstrap_token;
+pub(crate) mod certs;
+pub(crate) mod csr;
+pub(crate) mod discovery;
+pub(crate) mod encryption;
+pub(crate) mod expiry;
+pub(crate) mod identity;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod kubeadm;
+pub(crate) mod lock;
+pub(crate) mod pem;
+pub(crate) mod preflight;
+pub(crate) mod reset;
+pub(crate) mod sealed;
+pub(crate) mod service;
+pub(crate) mod settings;
+pub(crate) mod skew;
+pub(crate) mod token;
+
+use std::net::SocketAddr;
+
+use anyhow::Context as _;
+use kube::Client;
+use kube::config::AuthInfo;
+
+pub(crate) use certs::certs;
+pub(crate) use init::init;
+pub(crate) use join::join;
+pub(crate) use reset::reset;
+pub(crate) use token::token;
+
+/// A client of the API server at `server`. Without an authority it believes whoever answers: what
+/// it reads has to be verified by other means.
+pub(crate) fn api_client(
+    server: SocketAddr,
+    ca_pem: Option<&str>,
+    auth: AuthInfo,
+) -> anyhow::Result<Client> {
+    let url = format!("https://{server}").parse().context("an address is part of a URL")?;
+    let mut config = kube::Config::new(url);
+    match ca_pem {
+        Some(ca_pem) => config.root_cert = Some(pem::certificates(ca_pem)?),
+        None => config.accept_invalid_certs = true,
+    }
+    config.auth_info = auth;
+    config.connect_timeout = Some(std::time::Duration::from_secs(5));
+    Client::try_from(config).context("a client of the API server cannot be made")
+}
+
+/// A line for whoever runs the command. If nobody reads it, what was done still stands.
+pub(crate) fn say(line: std::fmt::Arguments<'_>) {
+    use std::io::Write as _;
+
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
