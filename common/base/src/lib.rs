@@ -3,6 +3,7 @@
 //! [`tasks`] and the monotonic part of [`clock`] need the feature `runtime`; pure crates do without.
 
 pub mod clock;
+pub mod config_text;
 pub mod rng;
 #[cfg(feature = "runtime")]
 pub mod tasks;

@@ -1,0 +1,94 @@
+//! The text of a configuration file, however an editor saved it.
+//!
+//! Go's YAML reader takes UTF-16 with a byte order mark and ignores an empty last document, so files
+//! that work with etcd and Kubernetes must work here.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+/// Largest configuration file.
+pub const BYTES_MAX: u64 = 16 << 20;
+
+/// Reads a file and [`decode`]s it.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > BYTES_MAX {
+        let why = format!("the file is larger than {} MiB", BYTES_MAX >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+}
+
+/// The text without byte order mark, carriage returns at line ends and empty last YAML documents.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => utf8(rest)?,
+    };
+    let mut text = text.replace("\r\n", "\n");
+    text.truncate(end_of_content(&text));
+    Ok(text)
+}
+
+fn utf8(bytes: &[u8]) -> Result<String, String> {
+    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+        format!("line {line} is not valid UTF-8")
+    })
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, odd) = bytes.as_chunks::<2>();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    text.ok().filter(|_| odd.is_empty()).ok_or_else(|| "the text is not valid UTF-16".to_owned())
+}
+
+/// Where the first `---` stands that only comments and further such marks follow.
+fn end_of_content(text: &str) -> usize {
+    let (mut end, mut start) = (text.len(), text.len());
+    for line in text.split_inclusive('\n').rev() {
+        start -= line.len();
+        let is_blank = |rest: &str| rest.trim().is_empty() || rest.trim_start().starts_with('#');
+        match line.strip_prefix("---") {
+            Some(rest) if is_blank(rest) && !rest.starts_with('#') => end = start,
+            _ if is_blank(line) => {}
+            _ => break,
+        }
+    }
+    end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLEAN: &str = "a: é\nb: |\n  ---\n";
+
+    #[test]
+    fn every_way_to_save_a_file_reads_alike() {
+        let windows = CLEAN.replace('\n', "\r\n");
+        let marked = format!("\u{feff}{windows}");
+        let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        for saved in [
+            CLEAN.as_bytes().to_vec(),
+            windows.clone().into_bytes(),
+            marked.clone().into_bytes(),
+            wide(u16::to_le_bytes),
+            wide(u16::to_be_bytes),
+            format!("{CLEAN}---").into_bytes(),
+            format!("{CLEAN}--- # end\n\n# nothing\n---\n").into_bytes(),
+        ] {
+            assert_eq!(decode(&saved).as_deref(), Ok(CLEAN), "{saved:?}");
+        }
+        assert_eq!(decode(b"---\na: 1\n---\nb: 2\n").unwrap(), "---\na: 1\n---\nb: 2\n");
+    }
+
+    #[test]
+    fn other_encodings_and_endless_files_are_refused() {
+        assert_eq!(decode(b"a: 1\n# caf\xe9\n").unwrap_err(), "line 2 is not valid UTF-8");
+        assert_eq!(decode(b"\xff\xfea").unwrap_err(), "the text is not valid UTF-16");
+        assert_eq!(read("/dev/zero").unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+}
