@@ -16,9 +16,10 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::cache::{Cache, compact};
+use kijabi_client::watch::{self, Decoded};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{Request, Resource as _};
-use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::runtime::watcher;
 use serde_json::Value;
 
 use crate::node::is_reason;
@@ -154,44 +155,30 @@ struct WrittenMetadata {
     resource_version: String,
 }
 
-/// Waits a little after an error, so that an API that is down is not asked without pause.
-fn retrying<S, T>(stream: S) -> impl futures::Stream<Item = Result<T, watcher::Error>> + Send
-where
-    S: futures::Stream<Item = Result<T, watcher::Error>> + Send,
-    T: Send,
-{
-    const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
-    stream.then(|item| async {
-        if let Err(error) = &item {
-            tracing::debug!(%error, "a watch ended; it is opened again");
-            tokio::time::sleep(PAUSE).await;
-        }
-        item
-    })
-}
-
 #[async_trait::async_trait]
 impl ObjectSource for Kube {
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange> {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
-        let stream = watcher::watcher(Api::<Pod>::all(self.client.clone()), config);
-        let stream = retrying(stream.modify(|pod| *pod = compact(std::mem::take(pod))));
+        let stream = watch::events("agent-pods", Api::<Pod>::all(self.client.clone()), config);
+        // A pod that cannot be decoded is passed on without a spec: it exists, and that is all we know.
+        let pod = |pod: Decoded<Pod>| {
+            pod.map_or_else(|meta| Pod { metadata: *meta, ..Pod::default() }, compact)
+        };
         // A list arrives pod by pod between Init and InitDone; it is one change for us.
         let listed: Option<Vec<Pod>> = None;
-        let changes = stream.scan(listed, |listed, item| {
-            let change = match item {
-                Ok(watcher::Event::Init) => {
+        let changes = stream.scan(listed, move |listed, event| {
+            let change = match event {
+                watcher::Event::Init => {
                     *listed = Some(Vec::new());
                     None
                 }
-                Ok(watcher::Event::InitApply(pod)) => {
-                    listed.get_or_insert_default().push(pod);
+                watcher::Event::InitApply(one) => {
+                    listed.get_or_insert_default().push(pod(one));
                     None
                 }
-                Ok(watcher::Event::InitDone) => listed.take().map(PodChange::Listed),
-                Ok(watcher::Event::Apply(pod)) => Some(PodChange::Applied(Box::new(pod))),
-                Ok(watcher::Event::Delete(pod)) => Some(PodChange::Deleted(Box::new(pod))),
-                Err(_) => None,
+                watcher::Event::InitDone => listed.take().map(PodChange::Listed),
+                watcher::Event::Apply(one) => Some(PodChange::Applied(Box::new(pod(one)))),
+                watcher::Event::Delete(one) => Some(PodChange::Deleted(Box::new(pod(one)))),
             };
             futures::future::ready(Some(change))
         });

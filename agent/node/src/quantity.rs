@@ -4,15 +4,16 @@
 //! `100u` CPU is one thousandth.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kijabi_model::quantity::Quantity as Amount;
 
 /// The value in thousandths, rounded up: CPU.
 pub fn milli(quantity: &Quantity) -> Option<i64> {
-    scaled(&quantity.0, 1_000)
+    parse(quantity).map(Amount::milli)
 }
 
 /// The value in whole units, rounded up: bytes, pods.
 pub fn units(quantity: &Quantity) -> Option<i64> {
-    scaled(&quantity.0, 1)
+    parse(quantity).map(Amount::units)
 }
 
 /// Bytes in canonical binary notation, such as `2Mi`.
@@ -25,52 +26,9 @@ pub fn binary(mut bytes: i64) -> String {
     format!("{bytes}{}", ["", "Ki", "Mi", "Gi", "Ti"][step])
 }
 
-/// `text * factor`, rounded away from zero. `None` if it is no quantity or does not fit.
-fn scaled(text: &str, factor: i128) -> Option<i64> {
-    let (negative, text) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let number_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, suffix) = text.split_at(number_end);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || number.len() > 30 {
-        return None;
-    }
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let (multiply, divide) = suffix_factor(suffix)?;
-    let numerator = digits.checked_mul(multiply)?.checked_mul(factor)?;
-    let denominator = divide.checked_mul(10i128.checked_pow(fraction.len() as u32)?)?;
-    let rounded = numerator / denominator + i128::from(numerator % denominator != 0);
-    i64::try_from(if negative { -rounded } else { rounded }).ok()
-}
-
-/// What a suffix multiplies and divides by.
-fn suffix_factor(suffix: &str) -> Option<(i128, i128)> {
-    Some(match suffix {
-        "" => (1, 1),
-        "n" => (1, 1_000_000_000),
-        "u" => (1, 1_000_000),
-        "m" => (1, 1_000),
-        "k" => (1_000, 1),
-        "M" => (1_000_000, 1),
-        "G" => (1_000_000_000, 1),
-        "T" => (1_000_000_000_000, 1),
-        "P" => (1_000_000_000_000_000, 1),
-        "E" => (1_000_000_000_000_000_000, 1),
-        "Ki" => (1 << 10, 1),
-        "Mi" => (1 << 20, 1),
-        "Gi" => (1 << 30, 1),
-        "Ti" => (1 << 40, 1),
-        "Pi" => (1 << 50, 1),
-        "Ei" => (1 << 60, 1),
-        exponent => {
-            let power: i32 = exponent.strip_prefix(['e', 'E'])?.parse().ok()?;
-            let value = 10i128.checked_pow(power.unsigned_abs().min(30))?;
-            if power < 0 { (1, value) } else { (value, 1) }
-        }
-    })
+/// What is too large for the result counts as the most, never as nothing.
+fn parse(quantity: &Quantity) -> Option<Amount> {
+    Amount::parse(&quantity.0).ok()
 }
 
 #[cfg(test)]
@@ -85,14 +43,15 @@ mod tests {
             ("1.5", Some(1_500), Some(2)),
             ("64Mi", Some(67_108_864_000), Some(67_108_864)),
             ("1e3", Some(1_000_000), Some(1_000)),
-            ("1E", None, Some(1_000_000_000_000_000_000)),
+            ("1e30", Some(i64::MAX), Some(i64::MAX)),
+            ("1E", Some(i64::MAX), Some(1_000_000_000_000_000_000)),
             ("100u", Some(1), Some(1)),
             ("-2", Some(-2_000), Some(-2)),
             (".5Gi", Some(536_870_912_000), Some(536_870_912)),
             ("", None, None),
             ("1Zi", None, None),
             ("1.2.3", None, None),
-            ("m", None, None),
+            ("x", None, None),
         ];
         for (text, thousandths, whole) in cases {
             let quantity = Quantity(text.to_owned());

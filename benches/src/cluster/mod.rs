@@ -16,7 +16,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kijabi_common::{clock, rng};
 use kube::api::{DeleteParams, ListParams, PostParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::Kubeconfig;
 use kube::{Api, Client};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -101,8 +101,7 @@ pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
 
 async fn connect(kubeconfig: &Path) -> anyhow::Result<Client> {
     let parsed = Kubeconfig::read_from(kubeconfig)?;
-    let config =
-        kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default()).await?;
+    let config = kijabi_client::direct_config(parsed).await?;
     Ok(Client::try_from(config)?)
 }
 

@@ -1,9 +1,15 @@
 //! What every role shares: the one way to read a clock, draw a random number or start a task.
 //!
-//! [`tasks`] and the monotonic part of [`clock`] need the feature `runtime`; pure crates do without.
+//! [`tasks`], their supervision and the monotonic part of [`clock`] need
+//! the feature `runtime`; pure crates do without.
 
+pub mod backoff;
 pub mod clock;
 pub mod config_text;
+#[cfg(feature = "runtime")]
+pub mod panics;
 pub mod rng;
+#[cfg(feature = "runtime")]
+pub mod supervisor;
 #[cfg(feature = "runtime")]
 pub mod tasks;

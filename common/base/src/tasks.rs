@@ -1,11 +1,17 @@
-//! The one way to start a task: it has a name, its panic is logged, and it ends with its owner.
+//! The one way to start a task: it has a name, and its panic is logged, counted and fails its role.
 #![allow(clippy::disallowed_methods, reason = "this is the seam")]
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
+use futures::FutureExt as _;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
+
+use crate::panics::Panic;
+use crate::supervisor::{GROUP, Group};
 
 /// Tells everything that shares it to stop. Cloning shares; [`Shutdown::child`] can stop alone.
 #[derive(Clone, Debug, Default)]
@@ -38,13 +44,14 @@ impl Shutdown {
     }
 }
 
-/// Runs `future` in the background under `name`. A panic in it is logged and seen in the handle.
+/// Runs `future` in the background under `name`. A panic in it is seen in the handle, and fails the
+/// [supervised](crate::supervisor) role that the caller belongs to.
 pub fn spawn<F>(name: &'static str, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    tokio::spawn(future.instrument(tracing::debug_span!("task", name)))
+    spawn_in(Group::current(), name, future)
 }
 
 /// Runs `future` until it ends or `shutdown` is triggered, whichever is first.
@@ -52,14 +59,39 @@ pub fn spawn_until<F>(name: &'static str, shutdown: Shutdown, future: F) -> Join
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    spawn(name, async move {
-        tokio::select! {
-            // What the future sees of a stop, such as a part that has ended, is then no news to it.
-            biased;
-            () = shutdown.wait() => {}
-            () = future => {}
-        }
-    })
+    spawn(name, until(shutdown, future))
+}
+
+/// The same for the work of one connection, request or pod: a panic in it, or in a task that it
+/// starts, does not fail the role. Otherwise whoever can cause the panic could stop the role.
+pub fn spawn_isolated<F>(name: &'static str, shutdown: Shutdown, future: F) -> JoinHandle<()>
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    spawn_in(None, name, until(shutdown, future))
+}
+
+async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) {
+    tokio::select! {
+        // What the future sees of a stop, such as a part that has ended, is then no news to it.
+        biased;
+        () = shutdown.wait() => {}
+        () = future => {}
+    }
+}
+
+fn spawn_in<F>(group: Option<Arc<Group>>, name: &'static str, future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    let caught = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
+        ended.unwrap_or_else(|payload| {
+            crate::supervisor::fail(Panic::caught(name, &*payload));
+            std::panic::resume_unwind(payload)
+        })
+    });
+    tokio::spawn(GROUP.scope(group, caught).instrument(tracing::debug_span!("task", name)))
 }
 
 /// Runs `work` on a thread that may block.

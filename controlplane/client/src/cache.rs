@@ -5,19 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::take;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::{StreamExt as _, pin_mut};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, pin_mut};
+use kijabi_common::panics;
 use kijabi_common::tasks::{self, Shutdown};
+use kube::api::ObjectMeta;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource};
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::WorkQueue;
 use crate::metrics::Held;
-use crate::{WorkQueue, limits};
+use crate::watch::{Decoded, events, map, retrying};
 
 /// Namespace and name of an object; the namespace is empty for cluster-scoped kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -227,7 +230,12 @@ impl<K: Resource + 'static> Cache<K> {
 
     /// Makes the cache hold exactly `objects`, as after a fresh list.
     pub fn replace(&self, objects: Vec<K>) {
-        let listed: BTreeSet<Key> = objects.iter().map(Key::of).collect();
+        self.replace_except(objects, BTreeSet::new());
+    }
+
+    /// The same, but what is cached under the keys `listed` stays.
+    fn replace_except(&self, objects: Vec<K>, mut listed: BTreeSet<Key>) {
+        listed.extend(objects.iter().map(Key::of));
         let gone: Vec<Key> = self
             .inner
             .read()
@@ -247,7 +255,10 @@ impl<K: Resource + 'static> Cache<K> {
 
     fn tell(&self, change: &ObjectChange<K>) {
         for subscriber in self.subscribers.read().iter() {
-            subscriber(change);
+            // One object must not end the watch of all the others.
+            if panics::catch("cache-subscriber", || subscriber(change)).is_err() {
+                tracing::error!(object = %Key::of(change.latest().as_ref()), "change skipped");
+            }
         }
     }
 }
@@ -300,47 +311,40 @@ pub fn spawn_watch<K>(
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
 {
-    let events = watcher::watcher(api, config.page_size(limits::LIST_PAGE_OBJECTS));
-    tasks::spawn_until(name, shutdown, follow(name, events, cache))
+    tasks::spawn_until(name, shutdown, fill(name, events(name, api, config), cache))
 }
-
-/// The failure of a watch in a row that is worth a line in the log.
-const FAILURES_TO_TELL: u32 = 4;
 
 /// Feeds a watcher's events into `cache`. A whole relist is put in at once.
 pub async fn follow<K, S>(name: &'static str, events: S, cache: Arc<Cache<K>>)
 where
     K: Resource + Clone + 'static,
-    S: futures::Stream<Item = Result<Event<K>, watcher::Error>>,
+    S: Stream<Item = Result<Event<K>, watcher::Error>>,
 {
+    fill(name, retrying(name, events.map_ok(|event| map(event, Ok))), cache).await;
+}
+
+/// Of an object that cannot be decoded, the last version that could stays in the cache.
+async fn fill<K: Resource + Clone + 'static>(
+    name: &'static str,
+    events: impl Stream<Item = Event<Decoded<K>>>,
+    cache: Arc<Cache<K>>,
+) {
     pin_mut!(events);
-    let mut listed = Vec::new();
-    let mut failures = 0_u32;
+    let (mut listed, mut undecodable) = (Vec::new(), BTreeSet::new());
+    let key = |meta: ObjectMeta| {
+        Key::new(meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default())
+    };
     let held = Held::by(name);
     while let Some(event) = events.next().await {
         match event {
-            Ok(Event::Init) => listed.clear(),
-            Ok(Event::InitApply(object)) => listed.push(compact(object)),
-            Ok(Event::InitDone) => {
-                failures = 0;
-                cache.replace(std::mem::take(&mut listed));
-            }
-            Ok(Event::Apply(object)) => {
-                failures = 0;
-                cache.upsert(compact(object));
-            }
-            Ok(Event::Delete(object)) => cache.remove(&Key::of(&object)),
-            Err(error) => {
-                let wait = watch_backoff(failures);
-                failures = failures.saturating_add(1);
-                // Once for each outage, and not for a connection that was merely renewed.
-                if failures == FAILURES_TO_TELL {
-                    tracing::warn!(watch = name, %error, "watch fails, trying on");
-                } else {
-                    tracing::debug!(watch = name, %error, ?wait, "watch failed, trying again");
-                }
-                tokio::time::sleep(wait).await;
-            }
+            Event::Init => (listed, undecodable) = Default::default(),
+            Event::InitApply(Ok(object)) => listed.push(compact(object)),
+            Event::InitApply(Err(meta)) => drop(undecodable.insert(key(*meta))),
+            Event::InitDone => cache.replace_except(take(&mut listed), take(&mut undecodable)),
+            Event::Apply(Ok(object)) => cache.upsert(compact(object)),
+            Event::Apply(Err(_)) => {}
+            Event::Delete(Ok(object)) => cache.remove(&Key::of(&object)),
+            Event::Delete(Err(meta)) => cache.remove(&key(*meta)),
         }
         held.set(cache.len());
     }
@@ -353,13 +357,6 @@ where
 pub fn compact<K: Resource + Clone>(mut object: K) -> K {
     object.meta_mut().managed_fields = None;
     object.clone()
-}
-
-/// The wait before attempt `failures + 1`: doubling, and spread so that clients do not march in step.
-fn watch_backoff(failures: u32) -> Duration {
-    let doubled = limits::WATCH_BACKOFF_MIN.saturating_mul(1 << failures.min(10));
-    let capped = doubled.min(limits::WATCH_BACKOFF_MAX);
-    capped.mul_f64(0.75 + 0.5 * kijabi_common::rng::unit())
 }
 
 #[cfg(test)]
@@ -412,6 +409,18 @@ mod tests {
         cache.upsert(pod("p", "1", 1, "n"));
         cache.upsert(pod("p", "9", 7, "n"));
         assert_eq!(*log.lock(), ["p ->1", "p 1>-", "p ->7"]);
+    }
+
+    #[test]
+    fn a_subscriber_that_panics_at_one_object_sees_the_next() {
+        let (cache, log) = watched();
+        let sink = log.clone();
+        cache.subscribe(move |change| {
+            assert_ne!(Key::of(change.latest().as_ref()).name, "p", "as the test wants");
+            sink.lock().push("seen".to_owned());
+        });
+        cache.replace(vec![pod("p", "1", 1, "n"), pod("q", "2", 2, "n")]);
+        assert_eq!(*log.lock(), ["p ->1", "q ->2", "seen"]);
     }
 
     #[test]

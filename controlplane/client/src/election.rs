@@ -8,9 +8,11 @@
 use std::future::Future;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
+use kijabi_common::{panics, supervisor};
 use kube::api::{Api, PostParams};
 use kube::{Client, Resource as _};
 
@@ -126,7 +128,14 @@ impl Election {
             tracing::info!(lease = self.name, identity = %self.identity, "became leader");
             crate::metrics::leads(self.name, true);
             let term = shutdown.child();
-            self.lead_from(since, &mut observed, &term, lead(term.clone())).await;
+            // After a panic the role is shut down, and the Lease released like at any other stop.
+            let leading = panics::catch_async(self.name, lead(term.clone()));
+            let leading = leading.map(|ended| {
+                if let Err(panic) = ended {
+                    supervisor::fail(panic);
+                }
+            });
+            self.lead_from(since, &mut observed, &term, leading).await;
             if shutdown.is_triggered() {
                 tracing::info!(lease = self.name, "no longer leader");
                 self.release().await;

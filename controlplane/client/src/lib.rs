@@ -16,6 +16,7 @@ pub mod queue;
 pub mod resource_claims;
 pub mod time;
 pub mod volumes;
+pub mod watch;
 
 pub use cache::{Cache, Key, ObjectChange};
 pub use queue::WorkQueue;
@@ -30,4 +31,22 @@ pub fn message_of(error: &kube::Error) -> String {
         kube::Error::Api(status) => status.message.clone(),
         error => error.to_string(),
     }
+}
+
+/// Client settings from a kubeconfig, without the proxy of `HTTPS_PROXY`. That variable is set for
+/// image pulls; the cluster's own servers are reached directly.
+pub async fn direct_config(
+    mut kubeconfig: kube::config::Kubeconfig,
+) -> Result<kube::Config, kube::config::KubeconfigError> {
+    // kube reads the variable, and may fail on its value, only for a cluster that names no proxy.
+    const NONE: &str = "http://direct.invalid/";
+    for cluster in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        if cluster.proxy_url.as_deref().is_none_or(str::is_empty) {
+            cluster.proxy_url = Some(NONE.to_owned());
+        }
+    }
+    let options = kube::config::KubeConfigOptions::default();
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await?;
+    config.proxy_url.take_if(|url| *url == NONE);
+    Ok(config)
 }

@@ -28,6 +28,20 @@ static LEADER: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     gauge
 });
 
+static UNDECODABLE: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let about = "Versions of objects that a watch skipped because they could not be decoded.";
+    prometheus::register_int_counter_vec!(
+        "kijabi_client_undecodable_objects_total",
+        about,
+        &["name"]
+    )
+    .expect("the name is well-formed and registered once")
+});
+
+pub(crate) fn undecodable(watch: &str) {
+    UNDECODABLE.with_label_values(&[watch]).inc();
+}
+
 pub(crate) fn leads(lease: &str, is_leader: bool) {
     LEADER.with_label_values(&[lease]).set(is_leader.into());
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
+use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -163,9 +164,10 @@ impl<K: Ord + Clone> State<K> {
 
     fn backoff(&mut self, key: &K) -> Duration {
         let failures = self.failures.entry(key.clone()).or_default();
-        let wait = limits::RETRY_BACKOFF_MIN.saturating_mul(1 << (*failures).min(20));
+        let wait = Backoff { min: limits::RETRY_BACKOFF_MIN, max: limits::RETRY_BACKOFF_MAX }
+            .exact(*failures);
         *failures = failures.saturating_add(1);
-        wait.min(limits::RETRY_BACKOFF_MAX)
+        wait
     }
 
     fn pop(&mut self, now: Instant) -> Option<K> {

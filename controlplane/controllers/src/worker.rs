@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
 use kijabi_common::clock::{self, Instant};
-use kijabi_common::tasks;
+use kijabi_common::{panics, tasks};
 use parking_lot::Mutex;
 
 use crate::caches::Inputs;
@@ -98,13 +98,18 @@ async fn work<R: Reconcile>(
 ) {
     loop {
         let key = queue.next().await;
-        let (outcome, busy) = longest_poll(controller.reconcile(&key)).await;
+        let pass = panics::catch_async(R::NAME, async { controller.reconcile(&key).await });
+        let (outcome, busy) = longest_poll(pass).await;
+        let outcome = outcome.unwrap_or_else(|panic| {
+            tracing::error!(controller = R::NAME, %key, "reconcile panicked");
+            Err(Error::NotYet(panic.to_string()))
+        });
         release(&queue, &key, busy);
         match outcome {
             Ok(again) => {
                 let failures = queue.forget(&key);
                 if failures >= FAILURES_TO_TELL {
-                    tracing::info!(controller = R::NAME, %key, failures, "works again");
+                    tracing::info!(controller = R::NAME, %key, failures, "reconcile succeeded again");
                 }
                 if let Some(wait) = again {
                     queue.add_after(key, wait);
@@ -119,7 +124,7 @@ async fn work<R: Reconcile>(
                 let failures = queue.retry(key.clone());
                 match complaints.next(failures, clock::now()) {
                     Some(others) => tracing::warn!(
-                        controller = R::NAME, %key, %error, failures, others, "fails, trying on"
+                        controller = R::NAME, %key, %error, failures, others, "reconcile failed, retrying"
                     ),
                     None => tracing::debug!(controller = R::NAME, %key, %error, "trying again"),
                 }
@@ -228,6 +233,30 @@ mod tests {
         }
         shutdown.trigger();
         worker.await.unwrap();
+    }
+
+    struct Panicking(tokio::sync::mpsc::Sender<&'static str>);
+
+    impl Reconcile for Panicking {
+        type Key = &'static str;
+        const NAME: &'static str = "panicking";
+
+        async fn reconcile(&self, key: &Self::Key) -> Result<Option<Duration>, Error> {
+            assert!(*key != "bad" || panics::count(Self::NAME) >= 3, "as the test wants");
+            self.0.send(key).await.unwrap();
+            Ok(None)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_that_panics_is_retried_while_others_go_on() {
+        let (queue, (sender, mut done)) =
+            (Arc::new(WorkQueue::new()), tokio::sync::mpsc::channel(2));
+        queue.add("bad");
+        queue.add("good");
+        tasks::spawn("test", work(Arc::new(Panicking(sender)), queue, Arc::default()));
+        assert_eq!((done.recv().await, done.recv().await), (Some("good"), Some("bad")));
+        assert_eq!(metrics::retries(Panicking::NAME), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -105,6 +105,11 @@ impl Quantity {
         clamp(round_away(self.nano, NANO / 1000))
     }
 
+    /// The amount in billionths.
+    pub fn nanos(self) -> i128 {
+        self.nano
+    }
+
     /// Whether the amount is zero.
     pub fn is_zero(self) -> bool {
         self.nano == 0

@@ -12,7 +12,7 @@ use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_client::message_of;
 use kijabi_client::time::now_time;
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_common::{clock, rng};
+use kijabi_common::{clock, panics, rng};
 use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use parking_lot::Mutex;
@@ -113,7 +113,15 @@ async fn place_pods(term: &Arc<Term>) {
                 continue;
             }
         };
-        let Some(decision) = decide(&term.shared, &pod, advice.as_ref()) else { continue };
+        let decision =
+            match panics::catch("schedule", || decide(&term.shared, &pod, advice.as_ref())) {
+                Ok(Some(decision)) => decision,
+                Ok(None) => continue,
+                Err(panic) => {
+                    term.fail(&pod, panic.to_string()).await;
+                    continue;
+                }
+            };
         metrics::decided(start.elapsed());
         match decision {
             Ok(node) => {
@@ -127,7 +135,7 @@ async fn place_pods(term: &Arc<Term>) {
                 deallocate_unused(&term.client, &term.shared, &pod).await;
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
-                tasks::spawn_until("refuse", cut, async move {
+                tasks::spawn_isolated("refuse", cut, async move {
                     term.refuse(&pod, refused, permit).await;
                 });
             }

@@ -141,6 +141,12 @@ impl Balancer {
     async fn accept(self, listener: Arc<TcpListener>) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
+            if places.available_permits() == 0 {
+                tracing::warn!(
+                    limit = CONNECTIONS_MAX,
+                    "too many local API connections; new ones wait"
+                );
+            }
             let Ok(place) = places.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((client, _)) => {

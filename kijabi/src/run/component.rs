@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::header::{ACCEPT, HeaderValue};
+use kijabi_common::config_text;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
 use kube::Client;
-use kube::client::{Body, ClientBuilder};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::client::Body;
+use kube::config::Kubeconfig;
 use tokio::signal::unix::{SignalKind, signal};
-use tower::util::MapRequestLayer;
 
 /// Signals this soon after the first one belong to it.
 const SAME_REQUEST: Duration = Duration::from_millis(500);
@@ -76,9 +76,9 @@ where
 /// Client settings from the text of a kubeconfig; `server` replaces the address in it.
 async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<kube::Config> {
     let parsed = Kubeconfig::from_yaml(kubeconfig).context("the kubeconfig cannot be read")?;
-    let mut config = kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default())
-        .await
-        .context("the kubeconfig cannot be used")?;
+    let mut config =
+        kijabi_client::direct_config(parsed).await.context("the kubeconfig cannot be used")?;
+    anyhow::ensure!(config.proxy_url.is_none(), "proxy-url in a kubeconfig is not supported");
     if let Some(server) = server {
         config.cluster_url = format!("https://{server}").parse().context("an address is a URL")?;
     }
@@ -86,8 +86,7 @@ async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<
 }
 
 fn connect(config: kube::Config) -> anyhow::Result<Client> {
-    let builder = ClientBuilder::try_from(config).context("the kubeconfig cannot be used")?;
-    Ok(builder.with_layer(&MapRequestLayer::new(drop_managed_fields)).build())
+    super::transport::client(&config, drop_managed_fields).context("the kubeconfig cannot be used")
 }
 
 /// Asks for objects without `managedFields` (KEP-5958). No role reads them, and they are much of the
@@ -109,9 +108,12 @@ pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
     connect(config(kubeconfig, None).await?)
 }
 
-/// The same, by another address than the kubeconfig's.
-pub(crate) async fn client_via(kubeconfig: &str, server: SocketAddr) -> anyhow::Result<Client> {
-    let config = config(kubeconfig, Some(server)).await?;
+/// The same, by another address than the kubeconfig's if one is given.
+pub(crate) async fn client_via(
+    kubeconfig: &str,
+    server: Option<SocketAddr>,
+) -> anyhow::Result<Client> {
+    let config = config(kubeconfig, server).await?;
     connect(config)
 }
 
@@ -128,7 +130,7 @@ pub(crate) async fn anonymous_client(
 /// A client of the API server from a kubeconfig file.
 pub(crate) async fn client_of_file(path: &Path) -> anyhow::Result<Client> {
     let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        config_text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     client(&text).await.with_context(|| format!("in {}", path.display()))
 }
 
@@ -136,7 +138,7 @@ pub(crate) async fn client_of_file(path: &Path) -> anyhow::Result<Client> {
 pub(crate) fn scheduler_config(path: Option<&Path>) -> anyhow::Result<kijabi_scheduler::Config> {
     let Some(path) = path else { return Ok(kijabi_scheduler::Config::default()) };
     let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        config_text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     kijabi_scheduler::Config::parse(&text)
         .map_err(|why| anyhow::anyhow!("{}: {why}", path.display()))
 }

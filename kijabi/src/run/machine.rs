@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_apiserver::ApiServer;
+use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_pki::{Pki, StorePki, write_private};
 use kijabi_server::Member;
 use kijabi_server::config::TlsFiles;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::balancer;
 use super::balancer::Balancer;
+use super::clients::{self, ControlPlaneClients, Roles};
 use super::servers::Servers;
 use super::{holder, stored};
 use crate::backup::cluster::Keeper;
@@ -38,10 +39,7 @@ const LOCAL_KUBECONFIG: &str = "local.conf";
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
     let data = up::folder(&args.data.data_dir)?;
     let settings = Settings::load(&data)?.with_context(|| {
-        format!(
-            "{} is no machine of a cluster: `kijabi init` or `kijabi join` makes it one",
-            data.display()
-        )
+        format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
     })?;
     let pid_file = data.join(up::PID_FILE);
     let lock = crate::setup::lock::hold(&data)?;
@@ -107,7 +105,8 @@ async fn with_store(
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
     let (clients, serving) = (term.child(), Serving::default());
-    let mut roles = Roles::default();
+    // The store and the API server serve other machines, too: no role here may stop them.
+    let mut roles = Roles::new(OnError::Restart, clients.clone());
     let servers = Servers::new(data, Some(own), &settings.node_name);
     let known = servers.known(&settings.api_servers);
     let others = known.iter().copied().filter(|server| *server != own).collect();
@@ -129,8 +128,7 @@ async fn with_store(
         ended = store_ended => ended,
     };
     // Clients that lead give their Leases back, if need be through another machine's API server.
-    clients.trigger();
-    roles.all_end().await;
+    roles.stop().await;
     api.shutdown().await;
     ended
 }
@@ -145,63 +143,47 @@ async fn start_control_plane_clients(
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
     let address = balancer.address();
-    let via = async |kubeconfig: &str| component::client_via(kubeconfig, address).await;
+    let via = async |kubeconfig: &str| component::client_via(kubeconfig, Some(address)).await;
 
     let node = via(&pki.node_kubeconfig(&settings.node_name)?).await?;
     tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
 
     let holder = holder::name(data, &settings.node_name)?;
-    let options = kijabi_scheduler::Options {
-        config: component::scheduler_config_in(data)?,
-        client: via(&pki.component_kubeconfig("system:kube-scheduler", None)?).await?,
+    let control_plane = ControlPlaneClients {
+        data,
+        pki,
+        via: Some(address),
         identity: holder.clone(),
-    };
-    let term = stop.clone();
-    roles.start("the scheduler", async move { Ok(kijabi_scheduler::run(options, term).await?) });
-
-    let kubeconfig = pki.component_kubeconfig("system:kube-controller-manager", None)?;
-    let options = kijabi_controllers::Options {
-        client: via(&kubeconfig).await?,
-        anonymous_client: Some(component::anonymous_client(&kubeconfig, Some(address)).await?),
-        root_ca_pem: pki.ca_pem().to_owned(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
-        cluster_signing: Some(up::cluster_signing(data)),
-        identity: holder.clone(),
         node_monitor_grace_period: grace_period(settings)?,
+        ingress_address: settings.node_ip,
+        ingress_ports: settings
+            .control_plane
+            .as_ref()
+            .map(|plane| plane.ingress_ports)
+            .unwrap_or_default(),
     };
-    let term = stop.clone();
-    roles
-        .start("the controllers", async move { Ok(kijabi_controllers::run(options, term).await?) });
-
-    let ports =
-        settings.control_plane.as_ref().map(|plane| plane.ingress_ports).unwrap_or_default();
-    let options = kijabi_ingress::Options {
-        client: via(&pki.component_kubeconfig(up::INGRESS_USER, None)?).await?,
-        address: settings.node_ip,
-        ports: (ports.0, ports.1),
-    };
-    let term = stop.clone();
-    roles.start(
-        "the ingress controller",
-        async move { Ok(kijabi_ingress::run(options, term).await?) },
-    );
+    control_plane.start(roles).await?;
 
     let admin = via(&pki.admin_kubeconfig()?).await?;
     if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
         let keeper = Keeper::new(schedule, data, &settings.node_name)
             .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
-        let keeping = keeper.run(admin.clone(), holder, stop.clone());
-        roles.start("the backups", async move {
-            keeping.await;
-            Ok(())
-        });
+        roles.start(
+            "backup",
+            (keeper, admin.clone(), holder),
+            |(keeper, admin, holder), stop| async {
+                keeper.run(admin, holder, stop).await;
+                anyhow::Ok(())
+            },
+        );
     }
     let label = up::label_control_plane(admin, settings.node_name.clone());
     tasks::spawn_until("node role", stop.clone(), label);
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
-    start_agent(settings, data, node, &files, stop, roles)
+    start_agent(settings, data, node, &files, roles)
 }
 
 fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
@@ -233,15 +215,14 @@ async fn worker(
     }
     let node = files.client(balancer.address())?;
     tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
-    let mut roles = Roles::default();
-    start_agent(settings, data, node, &files, &stop, &mut roles)?;
+    let mut roles = Roles::new(OnError::Return, stop.clone());
+    start_agent(settings, data, node, &files, &mut roles)?;
     let ended = tokio::select! {
         () = term.wait() => Ok(()),
         () = expiry::due(data) => Ok(()),
         ended = roles.first_end() => ended,
     };
-    stop.trigger();
-    roles.all_end().await;
+    roles.stop().await;
     ended
 }
 
@@ -250,7 +231,6 @@ fn start_agent(
     data: &Path,
     client: kube::Client,
     files: &NodeIdentity,
-    stop: &Shutdown,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
     let folder = data.join(up::AGENT_FOLDER);
@@ -269,8 +249,7 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    let term = stop.clone();
-    roles.start("the node agent", async move { Ok(kijabi_agent::run(config, term).await?) });
+    roles.start(clients::AGENT, config, kijabi_agent::run);
     Ok(())
 }
 
@@ -337,41 +316,5 @@ struct Serving(Shutdown);
 impl Drop for Serving {
     fn drop(&mut self) {
         self.0.trigger();
-    }
-}
-
-/// Roles that run beside each other; none of them ends before it is asked to.
-#[derive(Debug, Default)]
-struct Roles(JoinSet<anyhow::Result<()>>);
-
-// === impl Roles ===
-
-impl Roles {
-    fn start<F>(&mut self, name: &'static str, role: F)
-    where
-        F: Future<Output = anyhow::Result<()>> + Send + 'static,
-    {
-        let handle = tasks::spawn(name, role);
-        self.0.spawn(async move {
-            let result = handle.await.with_context(|| format!("{name} panicked"))?;
-            result.with_context(|| format!("{name} stopped"))
-        });
-    }
-
-    /// What the first role to end has to say.
-    async fn first_end(&mut self) -> anyhow::Result<()> {
-        match self.0.join_next().await {
-            Some(ended) => ended.context("a role panicked").and_then(|result| result),
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Waits for those that were asked to end.
-    async fn all_end(&mut self) {
-        while let Some(ended) = self.0.join_next().await {
-            if let Err(error) = ended.context("a role panicked").and_then(|result| result) {
-                tracing::warn!("{error:#}");
-            }
-        }
     }
 }

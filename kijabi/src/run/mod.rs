@@ -1,6 +1,7 @@
 //! Running roles: one by itself, all of one machine, or a whole cluster in this process.
 
 pub(crate) mod balancer;
+pub(crate) mod clients;
 pub(crate) mod component;
 pub(crate) mod down;
 pub(crate) mod holder;
@@ -11,4 +12,5 @@ pub(crate) mod roles;
 pub(crate) mod servers;
 pub(crate) mod serving;
 pub(crate) mod stored;
+mod transport;
 pub(crate) mod up;

@@ -14,6 +14,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use kijabi_common::supervisor;
 use kijabi_common::tasks::{self, Shutdown};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -125,7 +126,10 @@ async fn respond(
     anonymous: kube::Client,
 ) -> Result<Response<String>, Infallible> {
     let answer = match request.uri.path() {
-        "/healthz" | "/livez" | "/readyz" => Ok("ok".to_owned()),
+        "/healthz" | "/livez" | "/readyz" if supervisor::failures().is_empty() => {
+            Ok("ok".to_owned())
+        }
+        "/healthz" | "/livez" | "/readyz" => Err(StatusCode::INTERNAL_SERVER_ERROR),
         "/metrics" => metrics(request.headers.get(header::AUTHORIZATION), &anonymous).await,
         _ => Err(StatusCode::NOT_FOUND),
     };

@@ -4,7 +4,6 @@
 //! a role works. A newcomer's trap: the roles meet only at sockets, as they would on different
 //! machines: the API server dials the store, everything else dials the API server.
 
-use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -13,15 +12,16 @@ use std::time::Duration;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::{ApiServer, Ipv4Cidr};
+use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_pki::{Pki, write_private};
 use kijabi_server::Member;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::cli;
+use crate::run::clients::{self, ControlPlaneClients, Roles};
 use crate::run::component;
 
 /// The administrator's kubeconfig in the cluster's folder.
@@ -67,7 +67,7 @@ async fn with_store(
     tracing::info!(port = api.local_addr().port(), "the API server serves");
     // These stop before the servers they talk to.
     let clients = shutdown.child();
-    let mut roles: JoinSet<anyhow::Result<()>> = JoinSet::new();
+    let mut roles = Roles::new(OnError::Return, clients.clone());
     let started = async {
         let admin = api.pki().admin_kubeconfig()?;
         write_private(&data.join(ADMIN_KUBECONFIG), admin.as_bytes())?;
@@ -77,24 +77,14 @@ async fn with_store(
         Err(error) => Err(error),
         Ok(()) => tokio::select! {
             () = shutdown.wait() => Ok(()),
-            Some(ended) = roles.join_next() => first_end(ended),
+            ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
             ended = member.wait() => ended.context("the store stopped"),
         },
     };
-    clients.trigger();
-    while let Some(ended) = roles.join_next().await {
-        if let Err(error) = first_end(ended) {
-            tracing::warn!("{error:#}");
-        }
-    }
+    roles.stop().await;
     api.shutdown().await;
     ended
-}
-
-/// What a role that ended before it was asked to has to say.
-fn first_end(ended: Result<anyhow::Result<()>, tokio::task::JoinError>) -> anyhow::Result<()> {
-    ended.context("a role panicked").and_then(|result| result)
 }
 
 /// The cluster's folder, for root only.
@@ -165,73 +155,30 @@ async fn start_clients(
     node_name: &str,
     pki: &Pki,
     shutdown: &Shutdown,
-    roles: &mut JoinSet<anyhow::Result<()>>,
+    roles: &mut Roles,
 ) -> anyhow::Result<()> {
-    let identity = node_name.to_owned();
-    let options = kijabi_scheduler::Options {
-        config: component::scheduler_config_in(data)?,
-        client: component::client(&pki.component_kubeconfig("system:kube-scheduler", None)?)
-            .await?,
-        identity: identity.clone(),
-    };
-    let stop = shutdown.clone();
-    role(roles, "the scheduler", async move { Ok(kijabi_scheduler::run(options, stop).await?) });
-
-    let kubeconfig = pki.component_kubeconfig("system:kube-controller-manager", None)?;
-    let options = kijabi_controllers::Options {
-        client: component::client(&kubeconfig).await?,
-        anonymous_client: Some(component::anonymous_client(&kubeconfig, None).await?),
-        root_ca_pem: pki.ca_pem().to_owned(),
+    let control_plane = ControlPlaneClients {
+        data,
+        pki,
+        via: None,
+        identity: node_name.to_owned(),
         cluster_cidr: args.cluster_cidr.clone(),
-        cluster_signing: Some(cluster_signing(data)),
-        identity,
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
+        ingress_address: args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+        ingress_ports: args.ingress_ports,
     };
-    let stop = shutdown.clone();
-    role(
-        roles,
-        "the controllers",
-        async move { Ok(kijabi_controllers::run(options, stop).await?) },
-    );
-
-    let options = kijabi_ingress::Options {
-        client: component::client(&pki.component_kubeconfig(INGRESS_USER, None)?).await?,
-        address: args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
-        ports: (args.ingress_ports.0, args.ingress_ports.1),
-    };
-    let stop = shutdown.clone();
-    role(
-        roles,
-        "the ingress controller",
-        async move { Ok(kijabi_ingress::run(options, stop).await?) },
-    );
-
-    let stop = shutdown.clone();
+    control_plane.start(roles).await?;
+    let admin = component::client(&pki.admin_kubeconfig()?).await?;
     if args.hollow > 0 {
-        let client = component::client(&pki.admin_kubeconfig()?).await?;
-        let config = kijabi_agent::hollow::Config::new(client, args.hollow);
-        role(roles, "the hollow nodes", async move {
-            Ok(kijabi_agent::hollow::run(config, stop).await?)
-        });
+        let config = kijabi_agent::hollow::Config::new(admin, args.hollow);
+        roles.start("hollow-nodes", config, kijabi_agent::hollow::run);
     } else {
         let config = agent_config(args, data, node_name, pki).await?;
-        let admin = component::client(&pki.admin_kubeconfig()?).await?;
         let label = label_control_plane(admin, node_name.to_owned());
-        let _task = tasks::spawn_until("node role", shutdown.clone(), label);
-        role(roles, "the node agent", async move { Ok(kijabi_agent::run(config, stop).await?) });
+        tasks::spawn_until("node role", shutdown.clone(), label);
+        roles.start(clients::AGENT, config, kijabi_agent::run);
     }
     Ok(())
-}
-
-fn role<F>(roles: &mut JoinSet<anyhow::Result<()>>, name: &'static str, run: F)
-where
-    F: Future<Output = anyhow::Result<()>> + Send + 'static,
-{
-    let handle = tasks::spawn(name, run);
-    roles.spawn(async move {
-        let result = handle.await.with_context(|| format!("{name} panicked"))?;
-        result.with_context(|| format!("{name} stopped"))
-    });
 }
 
 /// Gives this machine's Node its role. A node may not say this of itself (NodeRestriction), so it

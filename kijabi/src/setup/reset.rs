@@ -114,7 +114,7 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
-        let nodes: Api<Node> = Api::all(component::client_via(&kubeconfig, server).await?);
+        let nodes: Api<Node> = Api::all(component::client_via(&kubeconfig, Some(server)).await?);
         let params = DeleteParams::default();
         outcome =
             match tokio::time::timeout(DELETE_TIMEOUT, nodes.delete(&settings.node_name, &params))

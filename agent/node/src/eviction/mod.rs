@@ -189,7 +189,7 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
     let threshold =
         shared.host.settings.threshold("memory.available", shared.host.machine.memory_bytes);
     let left = (starved == Starved::Memory).then(|| {
-        let for_pods = (allocatable_memory_left(shared) + threshold as i64).max(0);
+        let for_pods = allocatable_memory_left(shared).saturating_add(threshold as i64).max(0);
         (threshold as i64, for_pods.min(memory_left().unwrap_or_default() as i64))
     });
     let message = plan::message(&first, starved, left);

@@ -18,6 +18,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use kijabi_common::tasks::Shutdown;
+use kube::ResourceExt as _;
 use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
@@ -62,16 +63,18 @@ impl Heartbeat {
 
     async fn try_register(&self) -> kube::Result<Node> {
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let wanted = status::registration(&self.facts);
-        match nodes.create(&PostParams::default(), &wanted).await {
-            Err(error) if is_reason(&error, "AlreadyExists") => {}
-            other => return other,
-        }
-        let node = nodes.get(&self.facts.name).await?;
-        let mut patch = json!({"metadata": {"labels": status::labels(&self.facts)}});
+        // Nothing is written unless it must be: a webhook that is down may need this node's pods.
+        let Some(node) = nodes.get_opt(&self.facts.name).await? else {
+            return nodes.create(&PostParams::default(), &status::registration(&self.facts)).await;
+        };
+        let labels = status::labels(&self.facts);
+        let is_labelled = labels.iter().all(|(key, value)| node.labels().get(key) == Some(value));
+        let mut patch = json!({"metadata": {"labels": labels}});
         let cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref());
-        if let (None, Some(cidr)) = (cidr, &self.facts.pod_cidr) {
-            patch["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]});
+        match (cidr, &self.facts.pod_cidr) {
+            (None, Some(cidr)) => patch["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]}),
+            _ if is_labelled => return Ok(node),
+            _ => {}
         }
         nodes.patch(&self.facts.name, &PatchParams::default(), &Patch::Merge(patch)).await
     }
@@ -169,9 +172,13 @@ impl Heartbeat {
         let leases: Api<Lease> = Api::namespaced(self.client.clone(), "kube-node-lease");
         let period = Duration::from_secs(LEASE_SECONDS as u64 / 4);
         loop {
-            let wait = match self.renew(&leases).await {
-                Ok(()) => period,
-                Err(error) => {
+            let wait = match tokio::time::timeout(period, self.renew(&leases)).await {
+                Ok(Ok(())) => period,
+                Err(_) => {
+                    tracing::warn!(node = self.facts.name, "renewing the node's lease timed out");
+                    RETRY_EVERY
+                }
+                Ok(Err(error)) => {
                     let error = ApiError::from(error);
                     tracing::warn!(node = self.facts.name, %error, "the node's lease was not renewed");
                     RETRY_EVERY

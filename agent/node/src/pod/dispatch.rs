@@ -10,6 +10,8 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_common::backoff::Backoff;
+use kijabi_common::panics;
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -60,6 +62,7 @@ pub(crate) async fn run_gated(
         workers: BTreeMap::new(),
         shutdown: shutdown.clone(),
         relists: 0,
+        undecodable: BTreeSet::new(),
         manifests: Manifests::default(),
         burstable_cpu: None,
         shared,
@@ -89,6 +92,8 @@ struct Dispatch {
     /// Whether the API's full list has come.
     changes_seen: bool,
     relists: u32,
+    /// Pods that exist but cannot be decoded, by UID. They are no orphans.
+    undecodable: BTreeSet<String>,
     manifests: Manifests,
     /// The millicores that the cgroup of Burstable pods was last weighted with.
     burstable_cpu: Option<i64>,
@@ -102,10 +107,12 @@ impl Dispatch {
             PodChange::Applied(pod) => self.apply(*pod),
             PodChange::Deleted(pod) => {
                 let uid = pod.metadata.uid.clone().unwrap_or_default();
+                self.undecodable.remove(&uid);
                 self.gone(&uid, Some(*pod));
             }
             PodChange::Listed(mut pods) => {
                 self.changes_seen = true;
+                self.undecodable.clear();
                 // Pods that run already keep their place; then the older ones come first.
                 pods.sort_by_key(|pod| {
                     let started = pod.status.as_ref().is_some_and(|it| it.start_time.is_some());
@@ -135,7 +142,19 @@ impl Dispatch {
     }
 
     fn apply(&mut self, pod: Pod) {
+        let key = kijabi_client::Key::of(&pod);
+        if panics::catch("pod-dispatch", || self.dispatch(pod)).is_err() {
+            tracing::error!(pod = %key, "pod update skipped");
+        }
+    }
+
+    fn dispatch(&mut self, pod: Pod) {
         let Some(uid) = pod.metadata.uid.clone().filter(|_| !is_mirror(&pod)) else { return };
+        if pod.spec.is_none() {
+            // It could not be decoded: its containers stay as they are.
+            self.undecodable.insert(uid);
+            return;
+        }
         if is_addon(&pod) {
             // If its image was another before, that container has to go.
             return self.gone(&uid, None);
@@ -268,9 +287,8 @@ impl Dispatch {
     fn start(&mut self, uid: String, update: Update, admitted: bool) -> &mut Handle {
         let (updates, receiver) = watch::channel(update);
         let poke = Arc::new(Notify::new());
-        let worker = Worker::new(self.shared.clone(), uid.clone(), receiver, poke.clone());
-        let task =
-            kijabi_common::tasks::spawn_until("pod", self.shutdown.clone(), Box::pin(worker.run()));
+        let work = keep_working(self.shared.clone(), uid.clone(), receiver, poke.clone());
+        let task = kijabi_common::tasks::spawn_isolated("pod", self.shutdown.clone(), work);
         self.workers.remove(&uid);
         self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
     }
@@ -348,7 +366,7 @@ impl Dispatch {
         self.sync_qos_cgroups();
         if self.changes_seen {
             for (uid, record) in listed.iter() {
-                if !self.workers.contains_key(uid) {
+                if !self.workers.contains_key(uid) && !self.undecodable.contains(uid) {
                     tracing::info!(%uid, name = record.name, "removing a pod the API does not know");
                     self.start(uid.clone(), orphan(uid, record), false);
                 }
@@ -366,11 +384,29 @@ impl Dispatch {
         for uid in volumes.uids() {
             if !self.workers.contains_key(&uid)
                 && !listed.contains_key(&uid)
+                && !self.undecodable.contains(&uid)
                 && let Err(error) = volumes.tear_down(&uid).await
             {
                 tracing::warn!(%uid, %error, "an old pod's folder could not be removed");
             }
         }
+    }
+}
+
+/// Runs a pod's worker, and a new one after a panic. Without one its containers would be orphans.
+async fn keep_working(
+    shared: Arc<Shared>,
+    uid: String,
+    updates: watch::Receiver<Update>,
+    poke: Arc<Notify>,
+) {
+    let backoff = Backoff { min: RELIST_EVERY, max: crate::limits::BACKOFF_MAX };
+    for earlier in 0..u32::MAX {
+        let worker = Worker::new(shared.clone(), uid.clone(), updates.clone(), poke.clone());
+        if panics::catch_async("pod", Box::pin(worker.run())).await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(backoff.jittered(earlier)).await;
     }
 }
 

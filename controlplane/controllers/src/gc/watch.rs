@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt as _, pin_mut};
+use futures::StreamExt as _;
+use kijabi_client::watch::Decoded;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::Api;
 use kube::api::{DynamicObject, ObjectMeta, PartialObjectMeta};
@@ -26,12 +27,6 @@ const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 
 /// How long kinds that have not listed yet hold up the first look at all objects.
 const COMPLETE_MAX: Duration = Duration::from_secs(30);
-/// First wait after a watch failed; it doubles.
-const WATCH_RETRY_MIN: Duration = Duration::from_secs(1);
-/// Longest wait after a watch failed.
-const WATCH_RETRY_MAX: Duration = Duration::from_secs(30);
-/// The failure in a row that is worth a line in the log.
-const FAILURES_TO_TELL: u32 = 3;
 
 struct Watch {
     stop: Shutdown,
@@ -158,45 +153,34 @@ impl Shared {
 async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<bool>) {
     let api: Api<PartialObjectMeta<DynamicObject>> =
         Api::all_with(shared.client.clone(), &kind.resource);
-    let config = watcher::Config::default().page_size(kijabi_client::limits::LIST_PAGE_OBJECTS);
-    let events = watcher::watcher(api, config);
-    pin_mut!(events);
+    let mut events = kijabi_client::watch::events("gc", api, watcher::Config::default());
     let mut known: BTreeSet<String> = BTreeSet::new();
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    let mut failures = 0_u32;
     while let Some(event) = events.next().await {
         match event {
-            Ok(Event::Init) => seen.clear(),
-            Ok(Event::InitApply(object)) => seen.extend(shared.upsert(&kind, &meta_of(object))),
-            Ok(Event::InitDone) => {
+            Event::Init => seen.clear(),
+            Event::InitApply(object) => seen.extend(shared.upsert(&kind, &meta_of(object))),
+            Event::InitDone => {
                 for uid in known.difference(&seen) {
                     shared.remove(uid);
                 }
                 known = std::mem::take(&mut seen);
-                failures = 0;
                 shared.census.listed(&kind);
                 let work = shared.graph.lock().listed(&kind.resource.kind);
                 shared.add(work);
                 listed.send_replace(true);
             }
-            Ok(Event::Apply(object)) => known.extend(shared.upsert(&kind, &meta_of(object))),
-            Ok(Event::Delete(object)) => {
-                let uid = object.metadata.uid.unwrap_or_default();
+            Event::Apply(object) => known.extend(shared.upsert(&kind, &meta_of(object))),
+            Event::Delete(object) => {
+                let uid = meta_of(object).uid.unwrap_or_default();
                 known.remove(&uid);
                 shared.remove(&uid);
-            }
-            Err(error) => {
-                failures = failures.saturating_add(1);
-                if failures == FAILURES_TO_TELL {
-                    tracing::warn!(kind = kind.resource.kind, %error, "watch fails, trying on");
-                }
-                let wait = WATCH_RETRY_MIN.saturating_mul(1 << (failures - 1).min(10));
-                tokio::time::sleep(wait.min(WATCH_RETRY_MAX)).await;
             }
         }
     }
 }
 
-fn meta_of(object: PartialObjectMeta<DynamicObject>) -> ObjectMeta {
-    object.metadata
+/// An object that cannot be decoded still exists, so its dependents stay.
+fn meta_of(object: Decoded<PartialObjectMeta<DynamicObject>>) -> ObjectMeta {
+    object.map_or_else(|identity| *identity, |object| object.metadata)
 }

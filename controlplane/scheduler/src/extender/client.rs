@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::jiff::SignedDuration;
-use kube::config::KubeConfigOptions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -103,8 +102,7 @@ impl Extender {
                 "client-certificate": tls.cert_file, "client-certificate-data": tls.cert_data,
                 "client-key": tls.key_file, "client-key-data": tls.key_data}}],
         }))?;
-        let config =
-            kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+        let config = kijabi_client::direct_config(kubeconfig).await?;
         let timeout = spec.http_timeout.as_deref().unwrap_or("0s").parse::<SignedDuration>();
         let timeout = timeout.map_err(|error| format!("httpTimeout: {error}"))?;
         let timeout =

@@ -8,6 +8,7 @@ use kijabi_agent::{Config, ServerConfig, hollow};
 use kijabi_common::tasks::Shutdown;
 
 use crate::cli;
+use crate::run::clients::{AGENT, alone};
 use crate::run::component;
 
 /// Runs the agent, or simulated nodes if `--hollow` asks for them.
@@ -21,7 +22,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
             let effect = "NoSchedule".to_owned();
             config.taints.push(Taint { key, value: Some(value), effect, time_added: None });
         }
-        return Ok(hollow::run(config, shutdown).await?);
+        return alone("hollow-nodes", config, hollow::run, shutdown).await;
     }
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
@@ -41,7 +42,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
         let bind = ([0, 0, 0, 0], args.port).into();
         config.server = Some(ServerConfig { bind, cert, key, client_ca });
     }
-    kijabi_agent::run(config, shutdown).await.context("the node agent stopped")
+    alone(AGENT, config, kijabi_agent::run, shutdown).await
 }
 
 /// `key=value` pairs.

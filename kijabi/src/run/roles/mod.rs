@@ -13,6 +13,7 @@ use kijabi_apiserver::ApiServer;
 use crate::cli;
 use crate::cli::manual;
 use crate::cli::{Cli, Command};
+use crate::run::clients::{self, alone};
 use crate::run::{component, down, logging, serving, up};
 use crate::{backup, container_image, demo, setup};
 
@@ -113,10 +114,10 @@ async fn scheduler(
         kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
     let client = component::client_of_file(kubeconfig).await?;
     let anonymous =
-        component::anonymous_client(&std::fs::read_to_string(kubeconfig)?, None).await?;
+        component::anonymous_client(&kijabi_common::config_text::read(kubeconfig)?, None).await?;
     args.serving.start(serving::SCHEDULER_PORT, anonymous, &shutdown).await?;
     let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
-    Ok(kijabi_scheduler::run(options, shutdown).await?)
+    alone(clients::SCHEDULER, options, kijabi_scheduler::run, shutdown).await
 }
 
 async fn ingress(
@@ -126,7 +127,7 @@ async fn ingress(
     let client = component::client_of_file(&args.kubeconfig).await?;
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports };
-    Ok(kijabi_ingress::run(options, shutdown).await?)
+    alone(clients::INGRESS, options, kijabi_ingress::run, shutdown).await
 }
 
 async fn controllers(
@@ -134,7 +135,7 @@ async fn controllers(
     shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig).await?;
-    let kubeconfig = std::fs::read_to_string(&args.kubeconfig)?;
+    let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
     let anonymous = component::anonymous_client(&kubeconfig, None).await?;
     args.serving.start(serving::CONTROLLER_MANAGER_PORT, anonymous.clone(), &shutdown).await?;
     let root_ca_pem = std::fs::read_to_string(&args.root_ca_file)
@@ -154,7 +155,7 @@ async fn controllers(
         identity: election_identity(),
         node_monitor_grace_period: args.node_monitor_grace_period,
     };
-    Ok(kijabi_controllers::run(options, shutdown).await?)
+    alone(clients::CONTROLLERS, options, kijabi_controllers::run, shutdown).await
 }
 
 /// Who this process is in a leader election: two on one host must not be taken for one. (A whole

@@ -1,0 +1,139 @@
+//! The roles that are clients of the API server, as `kijabi up` and `kijabi run` both start them.
+
+use std::future::Future;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use kijabi_common::supervisor::{OnError, supervise};
+use kijabi_common::tasks::Shutdown;
+use kijabi_pki::Pki;
+use tokio::task::JoinSet;
+
+use super::{component, up};
+use crate::cli::ingress::IngressPorts;
+
+/// The names of roles in logs, metrics and health checks.
+pub(crate) const SCHEDULER: &str = "kube-scheduler";
+pub(crate) const CONTROLLERS: &str = "kube-controller-manager";
+pub(crate) const INGRESS: &str = "ingress";
+pub(crate) const AGENT: &str = "agent";
+
+/// Supervised roles that stop together.
+#[derive(Debug)]
+pub(crate) struct Roles {
+    running: JoinSet<anyhow::Result<()>>,
+    on_error: OnError,
+    stop: Shutdown,
+}
+
+/// What scheduler, controllers and ingress controller of one machine are started with.
+pub(crate) struct ControlPlaneClients<'a> {
+    pub(crate) data: &'a Path,
+    pub(crate) pki: &'a Pki,
+    /// Where they reach the API, if not at the address of the kubeconfigs.
+    pub(crate) via: Option<SocketAddr>,
+    /// This machine's name in leader elections.
+    pub(crate) identity: String,
+    pub(crate) cluster_cidr: String,
+    pub(crate) node_monitor_grace_period: Duration,
+    pub(crate) ingress_address: IpAddr,
+    pub(crate) ingress_ports: IngressPorts,
+}
+
+impl Roles {
+    pub(crate) fn new(on_error: OnError, stop: Shutdown) -> Self {
+        Self { running: JoinSet::new(), on_error, stop }
+    }
+
+    /// Runs `role` with a copy of `options`, and again after a failure.
+    pub(crate) fn start<O, F, E>(
+        &mut self,
+        name: &'static str,
+        options: O,
+        role: fn(O, Shutdown) -> F,
+    ) where
+        O: Clone + Send + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<anyhow::Error> + 'static,
+    {
+        let (on_error, stop) = (self.on_error, self.stop.clone());
+        self.running.spawn(async move {
+            let start =
+                move |term| futures::TryFutureExt::map_err(role(options.clone(), term), Into::into);
+            let ended: anyhow::Result<()> = supervise(name, on_error, &stop, start).await;
+            ended.with_context(|| format!("{name} stopped"))
+        });
+    }
+
+    /// The result of the first role that ends.
+    pub(crate) async fn first_end(&mut self) -> anyhow::Result<()> {
+        match self.running.join_next().await {
+            Some(ended) => ended.context("a supervisor panicked").flatten(),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Stops all roles and waits for them.
+    pub(crate) async fn stop(&mut self) {
+        self.stop.trigger();
+        while !self.running.is_empty() {
+            if let Err(error) = self.first_end().await {
+                tracing::warn!("{error:#}");
+            }
+        }
+    }
+}
+
+/// Runs the only role of a process: it is restarted after a panic, and an error ends the process.
+pub(crate) async fn alone<O, F, E>(
+    name: &'static str,
+    options: O,
+    role: fn(O, Shutdown) -> F,
+    shutdown: Shutdown,
+) -> anyhow::Result<()>
+where
+    O: Clone + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: Into<anyhow::Error> + 'static,
+{
+    let mut roles = Roles::new(OnError::Return, shutdown);
+    roles.start(name, options, role);
+    roles.first_end().await
+}
+
+impl ControlPlaneClients<'_> {
+    /// Starts them, each as a client with an identity of its own.
+    pub(crate) async fn start(self, roles: &mut Roles) -> anyhow::Result<()> {
+        let kubeconfig = |user| self.pki.component_kubeconfig(user, None);
+        let client = component::client_via(&kubeconfig("system:kube-scheduler")?, self.via).await?;
+        let options = (self.data.to_owned(), client, self.identity.clone());
+        roles.start(SCHEDULER, options, |(data, client, identity), stop| async move {
+            // Read at each start, so that a repaired file needs no restart of the machine.
+            let config = component::scheduler_config_in(&data)?;
+            let options = kijabi_scheduler::Options { client, identity, config };
+            anyhow::Ok(kijabi_scheduler::run(options, stop).await?)
+        });
+
+        let manager = kubeconfig("system:kube-controller-manager")?;
+        let options = kijabi_controllers::Options {
+            client: component::client_via(&manager, self.via).await?,
+            anonymous_client: Some(component::anonymous_client(&manager, self.via).await?),
+            root_ca_pem: self.pki.ca_pem().to_owned(),
+            cluster_cidr: self.cluster_cidr.clone(),
+            cluster_signing: Some(up::cluster_signing(self.data)),
+            identity: self.identity.clone(),
+            node_monitor_grace_period: self.node_monitor_grace_period,
+        };
+        roles.start(CONTROLLERS, options, kijabi_controllers::run);
+
+        let options = kijabi_ingress::Options {
+            client: component::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,
+            address: self.ingress_address,
+            ports: (self.ingress_ports.0, self.ingress_ports.1),
+        };
+        roles.start(INGRESS, options, kijabi_ingress::run);
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! The HTTP transport of the roles' API clients: HTTP/2 where the server offers it, with timeouts.
+//!
+//! kube's own transport speaks HTTP/1.1, so each watch is a TLS connection. hyper keeps one HTTP/2
+//! connection for a host and queues requests once the server's stream limit is reached, so watches
+//! would block all other calls. Here another connection is opened instead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper_rustls::{
+    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
+};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kube::client::retry::RetryPolicy;
+use kube::client::{Body, ConfigExt as _};
+use parking_lot::Mutex;
+use tower::{BoxError, ServiceBuilder};
+
+/// Requests and watches on one connection. API servers take at least 100.
+const STREAMS_MAX: usize = 90;
+/// Unread bytes of one response. The connection's window holds those of all streams, so a watch that
+/// nobody reads blocks no other.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// A connection that is silent this long is pinged, and closed if that is not answered in time.
+const PING_AFTER: Duration = Duration::from_secs(15);
+const PING_ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Time until a response begins: an API server's own limit is a minute.
+const RESPONSE_MAX: Duration = Duration::from_secs(70);
+
+type Connector = HttpsConnector<HttpConnector>;
+type Connection = hyper_util::client::legacy::Client<Connector, Body>;
+
+/// A client for `config`. It connects directly, whatever proxy the environment names.
+pub(crate) fn client(
+    config: &kube::Config,
+    prepare: fn(Request<Body>) -> Request<Body>,
+) -> anyhow::Result<kube::Client> {
+    let pool = Arc::new(Pool { connector: connector(config)?, connections: Mutex::default() });
+    let retry = tower::retry::RetryLayer::new(RetryPolicy::server_retry());
+    let service = ServiceBuilder::new()
+        .map_request(prepare)
+        .layer(config.base_uri_layer())
+        .layer(retry)
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .service_fn(move |request| pool.clone().send(request));
+    Ok(kube::Client::new(service, config.default_namespace.clone()))
+}
+
+fn connector(config: &kube::Config) -> anyhow::Result<Connector> {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(config.connect_timeout);
+    let mut tls = config.rustls_client_config()?;
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let names: Arc<dyn ResolveServerName + Send + Sync> = match config.tls_server_name.clone() {
+        Some(name) => {
+            Arc::new(FixedServerNameResolver::new(name.try_into().context("tls-server-name")?))
+        }
+        None => Arc::new(DefaultServerNameResolver::default()),
+    };
+    Ok(HttpsConnector::new(tcp, tls, false, names))
+}
+
+struct Pool {
+    connector: Connector,
+    /// Each request in progress holds a reference to its connection, which so counts them.
+    connections: Mutex<Vec<Arc<Connection>>>,
+}
+
+impl Pool {
+    async fn send(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> Result<Response<UnsyncBoxBody<bytes::Bytes, BoxError>>, BoxError> {
+        let connection = self.take();
+        let response = tokio::time::timeout(RESPONSE_MAX, connection.request(request)).await;
+        let response = response.map_err(|_| "the API server did not answer in time")??;
+        let hold = move |error: hyper::Error| {
+            let _counted_until_the_body_is_dropped = &connection;
+            BoxError::from(error)
+        };
+        Ok(response.map(|body| body.map_err(hold).boxed_unsync()))
+    }
+
+    /// The first connection with a free stream, or a new one.
+    fn take(&self) -> Arc<Connection> {
+        let mut connections = self.connections.lock();
+        if let Some(free) = connections.iter().find(|it| Arc::strong_count(it) <= STREAMS_MAX) {
+            return free.clone();
+        }
+        let connection = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .pool_timer(TokioTimer::new())
+            .http2_initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .http2_initial_connection_window_size(STREAM_WINDOW_BYTES * (STREAMS_MAX as u32 + 1))
+            .http2_keep_alive_interval(PING_AFTER)
+            .http2_keep_alive_timeout(PING_ANSWER_MAX)
+            .http2_keep_alive_while_idle(true)
+            .build(self.connector.clone());
+        let connection = Arc::new(connection);
+        connections.push(connection.clone());
+        connection
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use hyper::body::Frame;
+    use hyper_util::rt::TokioIo;
+    use kijabi_common::tasks::{self, Shutdown};
+    use rustls::pki_types::PrivateKeyDer;
+
+    use super::*;
+
+    /// Serves HTTP/2 only, with 100 streams a connection and bodies that never end.
+    async fn serve(listener: tokio::net::TcpListener, accepted: Arc<AtomicUsize>) {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let mut tls = tls.with_single_cert(vec![made.cert.der().clone()], key).unwrap();
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
+        loop {
+            let stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            accepted.fetch_add(1, Ordering::Relaxed);
+            let endless = hyper::service::service_fn(async |_| {
+                let frames = futures::stream::pending::<Result<Frame<bytes::Bytes>, Infallible>>();
+                Ok::<_, Infallible>(Response::new(http_body_util::StreamBody::new(frames)))
+            });
+            let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            server.max_concurrent_streams(100);
+            tasks::spawn("test", server.serve_connection(TokioIo::new(stream), endless));
+        }
+    }
+
+    #[tokio::test]
+    async fn watches_share_connections_and_never_block_a_request() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let accepted = Arc::new(AtomicUsize::new(0));
+        tasks::spawn_until("test", Shutdown::new(), serve(listener, accepted.clone()));
+        let mut config = kube::Config::new(url.parse().unwrap());
+        config.accept_invalid_certs = true;
+        let client = client(&config, |request| request).unwrap();
+        let mut open = Vec::new();
+        for _ in 0..3 * STREAMS_MAX {
+            open.push(client.send(Request::new(Body::empty())).await.unwrap());
+        }
+        assert_eq!(accepted.load(Ordering::Relaxed), 3);
+        open.clear();
+        client.send(Request::new(Body::empty())).await.unwrap();
+        assert_eq!(accepted.load(Ordering::Relaxed), 3, "streams that ended are free again");
+    }
+}
