@@ -71,7 +71,17 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
 
 /// A value in Go's quotes, as the kubelet writes them.
 fn quoted(value: &str) -> String {
-    serde_json::Value::from(value).to_string()
+    let escaped = value.chars().map(|it| match it {
+        '"' | '\\' => format!("\\{it}"),
+        '\x07'..='\r' => format!("\\{}", char::from(b"abtnvfr"[it as usize - 7])),
+        ' '..='~' => it.to_string(),
+        '\0'..='\x7f' => format!("\\x{:02x}", u32::from(it)),
+        // Rust and Go agree on what is printable, but Rust escapes a combining mark at the start.
+        _ if format!("a{it}").escape_debug().count() == 2 => it.to_string(),
+        '\u{80}'..='\u{ffff}' => format!("\\u{:04x}", u32::from(it)),
+        _ => format!("\\U{:08x}", u32::from(it)),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
 }
 
 /// The text of a resource field of a container.

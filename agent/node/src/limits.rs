@@ -34,6 +34,8 @@ pub const LOG_BYTES_MAX: u64 = 10 << 20;
 pub const LOG_FILES_MAX: usize = 5;
 /// Termination message: bytes kept (Kubernetes').
 pub const TERMINATION_MESSAGE_BYTES: usize = 4_096;
+/// Termination messages of all containers of a pod, in equal shares (Kubernetes').
+pub const TERMINATION_MESSAGES_BYTES: usize = 12 * 1024;
 /// Termination message taken from the log: bytes and lines kept (Kubernetes').
 pub const TERMINATION_LOG_BYTES: usize = 2_048;
 /// See [`TERMINATION_LOG_BYTES`].
@@ -46,6 +48,16 @@ pub const PROBE_BODY_BYTES: usize = 10 * 1024;
 pub const OBJECT_SYNC_MAX: Duration = Duration::from_secs(3);
 /// Payload of one configMap, secret or projected volume (Kubernetes' object limit).
 pub const VOLUME_PAYLOAD_BYTES: usize = 3 << 20;
+/// Space that all such volumes of one pod take.
+pub const POD_PAYLOAD_BYTES: usize = 128 << 20;
+/// ConfigMaps, and Secrets, that are watched for one pod; the others are read once a minute.
+pub const POD_WATCHES_MAX: usize = 32;
+/// The same for all pods of a node.
+pub const NODE_WATCHES_MAX: usize = 400;
+/// A container's environment, or its command line. Linux starts no program with more than 6 MiB.
+pub const ENV_BYTES_MAX: usize = 8 << 20;
+/// The ConfigMaps, Secrets and files that one container's environment refers to.
+pub const ENV_SOURCES_BYTES_MAX: usize = 32 << 20;
 /// Redirects that an HTTP probe follows (the kubelet's).
 pub const PROBE_REDIRECTS_MAX: usize = 10;
 /// Size of a file that environment variables are read from.
@@ -62,8 +74,12 @@ pub const REVIEWS_MAX: usize = 8;
 pub const REVIEWS_CACHED_MAX: usize = 1_024;
 /// Time for one review, including the wait for a free slot.
 pub const REVIEW_MAX: Duration = Duration::from_secs(10);
-/// Connections the node server holds at one time.
-pub const SERVER_CONNECTIONS_MAX: usize = 256;
+/// Connections of authorized clients that the node server holds at one time.
+pub const SERVER_CONNECTIONS_MAX: usize = 2_048;
+/// Its connections that have not made an authorized request yet.
+pub const SERVER_ANONYMOUS_MAX: usize = 512;
+/// Logs, commands and forwarded ports that it serves at one time.
+pub const SERVER_STREAMS_MAX: usize = 512;
 /// Time for a client of the node server to finish its TLS handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Time for a client of the node server to send a request's headers.

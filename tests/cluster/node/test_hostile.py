@@ -1,5 +1,6 @@
 """Pods that abuse their node. Each abuse is bounded, and a neighbour must not notice it."""
 
+import contextlib
 import itertools
 import os
 import socket
@@ -44,6 +45,30 @@ def test_memory_hog_is_killed(solo):
     )
     solo.pods.create(pod("p", hog, restartPolicy="Never"))
     solo.pods.wait("p", lambda p: container_status(p)["state"]["terminated"]["reason"] == "OOMKilled")
+    eventually(lambda: "OOMKilled" in [event["reason"] for event in solo.events.list()])
+
+
+def test_references_cannot_fill_the_agents_memory(solo):
+    env = [{"name": f"V{n}", "value": f"$(V{n - 1})$(V{n - 1})"} for n in range(1, 27)]
+    solo.pods.create(pod("p", container(env=[{"name": "V0", "value": "x"}, *env])))
+    solo.pods.wait("p", lambda p: "is larger than" in container_status(p)["state"]["waiting"]["message"])
+
+
+def test_followed_logs_and_idle_peers_leave_the_node_server_to_others(node, solo):
+    solo.start(pod("p", container("echo line; sleep 3600")))
+    port = node.api.nodes.get(NAME)["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"]
+
+    def follow():
+        return solo.request("GET", solo.pods.path("p/log?follow=true"), False, stream=True)
+
+    with contextlib.ExitStack() as stack:
+        codes = [stack.enter_context(follow()).status_code for _ in range(260)]
+        assert codes == [200] * 256 + [429] * 4
+        for _ in range(300):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+        system = node.api.within("kube-system")
+        assert system.request("GET", system.pods.path("neighbour/log")).ok
+    eventually(lambda: solo.logs("p") == "line\n")
 
 
 def test_log_flood_is_rotated_away(node, solo, tmp_path):

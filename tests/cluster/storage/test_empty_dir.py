@@ -22,7 +22,11 @@ MODES = ["644", "666", "777"]
 def test_modes_and_media(api, user):
     volumes = {"disk": {"emptyDir": {}}, "memory": {"emptyDir": {"medium": "Memory"}}}
     api.start(mounting("writer", volumes, securityContext={"runAsUser": user}))
-    assert api.exec("writer", "stat -c %a disk memory; stat -fc %T memory").split() == ["777", "777", "tmpfs"]
+    assert api.exec("writer", "stat -c %a disk memory; stat -fc %T memory").split() == [
+        "777",
+        "1777",
+        "tmpfs",
+    ]
     for volume in volumes:
         for mode in MODES:
             script = (

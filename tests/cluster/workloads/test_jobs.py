@@ -35,9 +35,13 @@ def ended(module_api):
         "[ -e /state/ran ] || { touch /state/ran; exit 1; }",
         volumeMounts=[{"name": "state", "mountPath": "/state"}],
     )
+    hung = container(livenessProbe={"exec": {"command": ["false"]}, "periodSeconds": 1, "timeoutSeconds": 20})
     by_index = "exit $JOB_COMPLETION_INDEX"
     for manifest in [
         job("flaky", flaky, {"restartPolicy": "OnFailure", "volumes": [{"name": "state", "emptyDir": {}}]}),
+        job(
+            "hung", hung, {"restartPolicy": "OnFailure", "terminationGracePeriodSeconds": 30}, backoffLimit=1
+        ),
         indexed("per-index", by_index, backoffLimitPerIndex=1),
         indexed(
             "all", "echo $JOB_COMPLETION_INDEX $(hostname)", successPolicy={"rules": [{"succeededCount": 2}]}
@@ -69,6 +73,10 @@ def test_indexed_pods_know_their_index(real, ended):
     for index, one in enumerate(wait_pods(real, "all", 2, bool)):
         assert one["metadata"]["annotations"][INDEX] == one["metadata"]["labels"][INDEX] == str(index)
         assert real.logs(name_of(one)) == f"{index} all-{index}\n"
+
+
+def test_a_container_that_exits_with_0_when_its_probe_kills_it_is_no_success(ended):
+    assert "succeeded" not in ended("hung", "Failed", "BackoffLimitExceeded")
 
 
 @conformance("ignore failure matching on DisruptionTarget condition")

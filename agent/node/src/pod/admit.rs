@@ -74,11 +74,8 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
         ));
     }
     let spec = pod.spec.as_ref();
-    if let Some(os) = spec.and_then(|it| it.os.as_ref()).filter(|it| it.name != "linux") {
-        let message = format!(
-            "Failed to admit pod as the OS field doesn't match node OS: {:?}, node OS: \"linux\"",
-            os.name
-        );
+    if spec.and_then(|it| it.os.as_ref()).is_some_and(|it| it.name != "linux") {
+        let message = "Failed to admit pod as the OS field doesn't match node OS".to_owned();
         return Some(("PodOSNotSupported", message));
     }
     let security = spec.and_then(|it| it.security_context.as_ref());
@@ -121,6 +118,22 @@ pub(super) fn port_conflict<'a>(
     let message =
         "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
     conflicts.then(|| ("NodePorts", message.to_owned()))
+}
+
+/// Refuses a pod whose request for ephemeral storage does not fit next to those of `others`.
+pub(super) fn storage_refusal<'a>(
+    pod: &Pod,
+    others: impl Iterator<Item = &'a Pod>,
+    capacity: i64,
+) -> Option<Refusal> {
+    let request = |pod: &Pod| resources::pod_request(pod, "ephemeral-storage");
+    let wanted = Some(request(pod)).filter(|it| *it > 0)?;
+    let used = others.map(request).fold(0, i64::saturating_add);
+    let message = format!(
+        "Node didn't have enough resource: ephemeral-storage, requested: {wanted}, used: {used}, \
+         capacity: {capacity}"
+    );
+    (used.saturating_add(wanted) > capacity).then_some(("OutOfephemeral-storage", message))
 }
 
 /// Why a resize to the requests of `pod` is `Infeasible` or `Deferred`. `used` leaves the pod out.

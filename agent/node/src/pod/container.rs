@@ -3,15 +3,24 @@
 use std::os::unix::fs::FileTypeExt as _;
 
 use futures::FutureExt as _;
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{ConfigMap, Container as Wanted, Pod, Secret, VolumeMount};
 
-use super::env::{self, Objects};
+use super::env::{self, Budget, Lookup, Objects};
 use super::worker::Worker;
 use super::{PodError, files, resources, spec};
 use crate::downward::Around;
+use crate::limits::ENV_SOURCES_BYTES_MAX;
 use crate::pod_spec::effective;
 use crate::runtime::{ContainerSpec, Device, Image, Mount};
-use crate::volume::{Places, blocking, sub_path};
+use crate::volume::{Places, blocking, nested, sub_path};
+
+/// Counts an object or a file that an environment refers to.
+fn count(budget: &mut Budget, bytes: usize) -> Result<(), PodError> {
+    budget.take(bytes).map_err(|why| {
+        let message = format!("the sources of the container's environment are {why}");
+        PodError::new("CreateContainerConfigError", message)
+    })
+}
 
 impl Worker {
     /// Gathers everything that the runtime needs to create a container.
@@ -25,16 +34,19 @@ impl Worker {
     ) -> Result<ContainerSpec, PodError> {
         let failed = |message: String| PodError::new("CreateContainerConfigError", message);
         let host = &self.shared.host;
-        let mut objects = self.objects(pod, wanted).await?;
+        let mut budget = Budget::new(ENV_SOURCES_BYTES_MAX);
+        let mut objects = self.objects(pod, wanted, &mut budget).await?;
         for variable in wanted.env.as_deref().unwrap_or_default() {
             let selector = variable.value_from.as_ref().and_then(|it| it.file_key_ref.as_ref());
             if let (Some(selector), Some(_)) = (selector, &self.shared.volumes) {
                 let value = super::env_file::value(&self.places, selector).map_err(failed)?;
+                count(&mut budget, value.as_ref().map_or(0, String::len))?;
                 objects.from_files.extend(value.map(|value| (variable.name.clone(), value)));
             }
         }
         let env = env::build(pod, wanted, around, &objects)?;
-        let mounts = self.mounts(pod, wanted, attempt, around, &env).await?;
+        let mounts = self.mounts(pod, wanted, attempt, around, &env::lookup(&env)).await?;
+        self.make_mount_points(pod, &mounts).await.map_err(failed)?;
         let memory_total = host.machine.memory_bytes as i64;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
         let mut spec = spec::container(pod, wanted, prepared)?;
@@ -47,6 +59,17 @@ impl Worker {
             host.devices.attach(volumes, pod, wanted, &mut spec).await.map_err(failed)?;
         }
         Ok(spec)
+    }
+
+    async fn make_mount_points(&self, pod: &Pod, mounts: &[Mount]) -> Result<(), String> {
+        let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
+        let written = volumes.filter(|it| spec::is_written_by_agent(it));
+        let places: Vec<_> = written.filter_map(|it| self.places.get(&it.name).cloned()).collect();
+        if places.is_empty() {
+            return Ok(());
+        }
+        let mounts = mounts.to_vec();
+        blocking(move || nested::make_mount_points(&mounts, &places)).await
     }
 
     /// The container's raw block volumes.
@@ -69,7 +92,12 @@ impl Worker {
     }
 
     /// The ConfigMaps, Secrets and services a container's environment refers to.
-    async fn objects(&self, pod: &Pod, wanted: &Wanted) -> Result<Objects, PodError> {
+    async fn objects(
+        &self,
+        pod: &Pod,
+        wanted: &Wanted,
+        budget: &mut Budget,
+    ) -> Result<Objects, PodError> {
         let mut objects = Objects::default();
         // A simulated container runs nothing that would read its environment. References are
         // resolved all the same: a missing ConfigMap holds the pod back as it does on a node.
@@ -86,10 +114,16 @@ impl Worker {
         };
         for name in config_maps {
             let found = self.shared.source.config_map(namespace, &name).await.map_err(failed)?;
+            let found = found.map(|it| ConfigMap { data: it.data, ..ConfigMap::default() });
+            let data = found.iter().flat_map(|it| it.data.iter().flatten());
+            count(budget, data.map(|(key, value)| key.len() + value.len()).sum())?;
             objects.config_maps.insert(name, found);
         }
         for name in secrets {
             let found = self.shared.source.secret(namespace, &name).await.map_err(failed)?;
+            let found = found.map(|it| Secret { data: it.data, ..Secret::default() });
+            let data = found.iter().flat_map(|it| it.data.iter().flatten());
+            count(budget, data.map(|(key, value)| key.len() + value.0.len()).sum())?;
             objects.secrets.insert(name, found);
         }
         Ok(objects)
@@ -124,7 +158,7 @@ impl Worker {
         wanted: &Wanted,
         attempt: u32,
         around: &Around,
-        env: &[(String, String)],
+        env: &Lookup<'_>,
     ) -> Result<Vec<Mount>, PodError> {
         let Some(volumes) = &self.shared.volumes else { return Ok(Vec::new()) };
         let failed = |message: String| PodError::new("CreateContainerConfigError", message);
@@ -174,7 +208,7 @@ impl Worker {
         index: usize,
         mount: &VolumeMount,
         places: &Places,
-        env: &[(String, String)],
+        env: &Lookup<'_>,
     ) -> Result<std::path::PathBuf, String> {
         let place = places
             .get(&mount.name)

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
@@ -15,12 +16,13 @@ use kijabi_common::panics;
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::admit::{self, Amount, Refusal};
 use super::plan::has_ended;
 use super::worker::{Update, Worker};
 use super::{Shared, resize, resources, status};
-use crate::api::PodChange;
+use crate::api::{ApiError, PodChange};
 use crate::cgroups::Limits;
 use crate::components::is_addon;
 use crate::events::EventType;
@@ -30,6 +32,8 @@ use crate::static_pods::{Manifests, is_mirror, is_static, is_static_uid};
 
 /// Relists between two looks for folders of pods that are no more.
 const FOLDER_CHECK_RELISTS: u32 = 60;
+/// Longest wait before a rejection that the API did not take is sent again.
+const REJECT_RETRY_MAX: Duration = Duration::from_secs(10);
 
 struct Handle {
     updates: watch::Sender<Update>,
@@ -60,6 +64,8 @@ pub(crate) async fn run_gated(
         seen: Arc::default(),
         seen_generation: None,
         workers: BTreeMap::new(),
+        rejections: BTreeMap::new(),
+        removals: BTreeMap::new(),
         shutdown: shutdown.clone(),
         relists: 0,
         undecodable: BTreeSet::new(),
@@ -86,6 +92,10 @@ struct Dispatch {
     shared: Arc<Shared>,
     shutdown: Shutdown,
     workers: BTreeMap<String, Handle>,
+    /// The tasks that report rejected pods, by uid, until the API shows the pod as failed or deleted.
+    rejections: BTreeMap<String, AbortOnDropHandle<()>>,
+    /// The tasks that tear down the volumes of unknown pods, by uid.
+    removals: BTreeMap<String, JoinHandle<()>>,
     /// What the runtime had at the last look.
     seen: Arc<BTreeMap<String, PodRecord>>,
     seen_generation: Option<u64>,
@@ -121,6 +131,7 @@ impl Dispatch {
                 });
                 let uids: BTreeSet<String> =
                     pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+                self.rejections.retain(|uid, _| uids.contains(uid));
                 let gone: Vec<String> = self.absent(&uids, false);
                 for pod in pods {
                     self.apply(pod);
@@ -163,6 +174,11 @@ impl Dispatch {
             return self.update(&uid, pod);
         }
         let ended = has_ended(&pod);
+        if ended || pod.metadata.deletion_timestamp.is_some() {
+            self.rejections.remove(&uid);
+        } else if self.rejections.contains_key(&uid) {
+            return;
+        }
         let is_running = pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Running");
         // After a restart of the agent, a resize that had not been applied is admitted anew.
         let allocated = resize::as_reported(&pod);
@@ -171,7 +187,7 @@ impl Dispatch {
             && pod.metadata.deletion_timestamp.is_none()
             && let Some((reason, message)) = self.refusal(&allocated)
         {
-            return self.refuse(pod, reason, message);
+            return self.refuse(uid, pod, reason, message);
         }
         let desired = resize::differs(&allocated, &pod).then(|| Box::new(pod));
         self.start(uid, Update::new(Arc::new(allocated)), !ended).desired = desired;
@@ -240,8 +256,12 @@ impl Dispatch {
                     && other.metadata.name == pod.metadata.name
                     && other.metadata.namespace == pod.metadata.namespace
             });
-            if !is_taken && !self.shared.host.is_shutting_down() {
-                self.start(pod.metadata.uid.clone().unwrap_or_default(), Update::new(pod), true);
+            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            if !is_taken
+                && !self.removals.contains_key(&uid)
+                && !self.shared.host.is_shutting_down()
+            {
+                self.start(uid, Update::new(pod), true);
             }
         }
     }
@@ -274,6 +294,7 @@ impl Dispatch {
     }
 
     fn gone(&mut self, uid: &str, pod: Option<Pod>) {
+        self.rejections.remove(uid);
         let Some(handle) = self.workers.get(uid) else { return };
         handle.updates.send_modify(|update| {
             update.gone = true;
@@ -318,10 +339,16 @@ impl Dispatch {
         let others: Vec<_> = self.active("").collect();
         admit::unfit(pod, &self.shared.host)
             .or_else(|| admit::refusal(pod, self.used(""), self.capacity()))
+            .or_else(|| {
+                // A simulated node has no disk.
+                let capacity =
+                    self.shared.volumes.as_ref().and(Some(self.shared.node.storage_bytes))?;
+                admit::storage_refusal(pod, others.iter().map(Arc::as_ref), capacity)
+            })
             .or_else(|| admit::port_conflict(pod, others.iter().map(Arc::as_ref)))
     }
 
-    fn refuse(&self, pod: Pod, reason: &'static str, message: String) {
+    fn refuse(&mut self, uid: String, pod: Pod, reason: &'static str, message: String) {
         let shared = self.shared.clone();
         shared.events.pod(&pod, EventType::Warning, reason, message.clone());
         let refused = async move {
@@ -331,11 +358,18 @@ impl Dispatch {
             let (ns, name) =
                 (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
             let patch = serde_json::json!({"metadata": {"uid": meta.uid}, "status": status});
-            if let Err(error) = shared.source.patch_pod_status(&ns, &name, patch).await {
-                tracing::warn!(%error, ns, name, "a pod could not be refused");
+            let mut pause = Duration::from_millis(200);
+            while let Err(ApiError::Other(error) | ApiError::Conflict(error)) =
+                shared.source.patch_pod_status(&ns, &name, patch.clone()).await
+            {
+                tracing::warn!(error, ns, name, "cannot report a rejected pod yet");
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(REJECT_RETRY_MAX);
             }
         };
-        kijabi_common::tasks::spawn_until("refuse-pod", self.shutdown.clone(), refused);
+        let task =
+            kijabi_common::tasks::spawn_isolated("refuse-pod", self.shutdown.clone(), refused);
+        self.rejections.insert(uid, AbortOnDropHandle::new(task));
     }
 
     /// Lists the runtime's pods and wakes the workers of those that changed.
@@ -362,6 +396,7 @@ impl Dispatch {
         }
         let listed = self.seen.clone();
         self.workers.retain(|_, handle| !handle.task.is_finished());
+        self.removals.retain(|_, task| !task.is_finished());
         self.sync_static_pods(&listed);
         self.sync_qos_cgroups();
         if self.changes_seen {
@@ -372,23 +407,31 @@ impl Dispatch {
                 }
             }
             if self.relists.is_multiple_of(FOLDER_CHECK_RELISTS) {
-                self.remove_folders(&listed).await;
+                self.remove_folders(&listed);
             }
             self.relists = self.relists.wrapping_add(1);
         }
     }
 
-    /// Removes folders of pods that neither the API nor the runtime knows.
-    async fn remove_folders(&self, listed: &BTreeMap<String, PodRecord>) {
+    /// Removes folders of pods that neither the API nor the runtime knows, each in a task of its
+    /// own: a CSI driver may take minutes to answer.
+    fn remove_folders(&mut self, listed: &BTreeMap<String, PodRecord>) {
         let Some(volumes) = &self.shared.volumes else { return };
         for uid in volumes.uids() {
-            if !self.workers.contains_key(&uid)
-                && !listed.contains_key(&uid)
-                && !self.undecodable.contains(&uid)
-                && let Err(error) = volumes.tear_down(&uid).await
+            if self.workers.contains_key(&uid)
+                || listed.contains_key(&uid)
+                || self.undecodable.contains(&uid)
             {
-                tracing::warn!(%uid, %error, "an old pod's folder could not be removed");
+                continue;
             }
+            self.removals.entry(uid.clone()).or_insert_with(|| {
+                let volumes = volumes.clone();
+                kijabi_common::tasks::spawn_isolated("remove-pod", self.shutdown.clone(), async move {
+                    if let Err(error) = volumes.tear_down(&uid).await {
+                        tracing::warn!(%uid, %error, "an old pod's folder could not be removed");
+                    }
+                })
+            });
         }
     }
 }

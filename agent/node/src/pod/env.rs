@@ -2,6 +2,7 @@
 //!
 //! Pure: ConfigMaps, Secrets and services come in. A newcomer's trap: `$(VAR)` sees only what was
 //! declared before it, unknown names stay as they are written, and `$$` is one dollar.
+// Differs from Kubernetes: the size of an environment and of a command line is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 
 use super::PodError;
 use crate::downward::{self, Around};
+use crate::limits::ENV_BYTES_MAX;
 
 /// The reason for anything wrong with a container's configuration.
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
@@ -52,7 +54,7 @@ pub(crate) fn build(
 ) -> Result<Vec<(String, String)>, PodError> {
     let mut env = Variables::default();
     for (name, value) in service_variables(&objects.services) {
-        env.set(name, value);
+        env.set(name, value.as_bytes())?;
     }
     for from in wanted.env_from.iter().flatten() {
         let prefix = from.prefix.clone().unwrap_or_default();
@@ -60,7 +62,7 @@ pub(crate) fn build(
             let optional = reference.optional.unwrap_or_default();
             if let Some(map) = config_map(objects, &reference.name, optional)? {
                 for (key, value) in map.data.iter().flatten() {
-                    env.set(format!("{prefix}{key}"), value.clone());
+                    env.set(format!("{prefix}{key}"), value.as_bytes())?;
                 }
             }
         }
@@ -68,8 +70,7 @@ pub(crate) fn build(
             let optional = reference.optional.unwrap_or_default();
             if let Some(secret) = secret(objects, &reference.name, optional)? {
                 for (key, value) in secret.data.iter().flatten() {
-                    let value = String::from_utf8_lossy(&value.0).into_owned();
-                    env.set(format!("{prefix}{key}"), value);
+                    env.set(format!("{prefix}{key}"), &value.0)?;
                 }
             }
         }
@@ -77,34 +78,103 @@ pub(crate) fn build(
     for variable in wanted.env.iter().flatten() {
         let value = match &variable.value_from {
             Some(source) if source.file_key_ref.is_some() => {
-                objects.from_files.get(&variable.name).cloned()
+                objects.from_files.get(&variable.name).cloned().map(String::into_bytes)
             }
             Some(source) => from_source(pod, wanted, around, objects, source)?,
             None => {
-                Some(expand(variable.value.as_deref().unwrap_or_default(), |name| env.get(name)))
+                let text = variable.value.as_deref().unwrap_or_default();
+                // A copy of the budget: the value is counted when it is set.
+                let expanded = env.budget.clone().expand(text, |name| env.get(name));
+                Some(expanded.map_err(too_large)?.into_bytes())
             }
         };
         if let Some(value) = value {
-            env.set(variable.name.clone(), value);
+            env.set(variable.name.clone(), &value)?;
         }
     }
-    Ok(env.0)
+    if let Some(name) = env.not_utf8.first() {
+        // The runtime's interface carries text only.
+        let message = format!("environment variable {name:?} contains invalid UTF-8");
+        return Err(PodError::new("CreateContainerError", message));
+    }
+    Ok(env.list)
+}
+
+/// The bytes that may still be produced. References let a few lines stand for gigabytes.
+#[derive(Clone)]
+pub(super) struct Budget {
+    limit: usize,
+    used: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new(ENV_BYTES_MAX)
+    }
+}
+
+impl Budget {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { limit, used: 0 }
+    }
+
+    /// The error completes a sentence about what was counted.
+    pub(super) fn take(&mut self, bytes: usize) -> Result<(), String> {
+        self.used = self.used.saturating_add(bytes);
+        if self.used > self.limit {
+            return Err(format!("larger than {} bytes", self.limit));
+        }
+        Ok(())
+    }
+
+    /// Like [`expand`], but a value that does not fit is not copied.
+    fn expand<'a>(
+        &mut self,
+        text: &str,
+        mut lookup: impl FnMut(&str) -> Option<&'a str>,
+    ) -> Result<String, String> {
+        let expanded = expand(text, |name| {
+            lookup(name).filter(|value| self.take(value.len()).is_ok()).map(str::to_owned)
+        });
+        self.take(text.len()).map(|()| expanded)
+    }
+}
+
+fn too_large(mut why: String) -> PodError {
+    why.insert_str(0, "the container's environment is ");
+    PodError::new(CONFIG_ERROR, why)
 }
 
 /// Names and values in the order they were first set.
 #[derive(Default)]
-struct Variables(Vec<(String, String)>);
+struct Variables {
+    list: Vec<(String, String)>,
+    positions: BTreeMap<String, usize>,
+    not_utf8: BTreeSet<String>,
+    budget: Budget,
+}
 
 impl Variables {
-    fn set(&mut self, name: String, value: String) {
-        match self.0.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, old)) => *old = value,
-            None => self.0.push((name, value)),
+    fn set(&mut self, name: String, value: &[u8]) -> Result<(), PodError> {
+        // What Linux counts: the `=`, a NUL and a pointer.
+        self.budget.take(name.len() + value.len() + 10).map_err(too_large)?;
+        if std::str::from_utf8(value).is_ok() {
+            self.not_utf8.remove(&name);
+        } else {
+            self.not_utf8.insert(name.clone());
         }
+        let value = String::from_utf8_lossy(value).into_owned();
+        if let Some(position) = self.positions.get(&name) {
+            self.list[*position].1 = value;
+        } else {
+            self.positions.insert(name.clone(), self.list.len());
+            self.list.push((name, value));
+        }
+        Ok(())
     }
 
-    fn get(&self, name: &str) -> Option<String> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    fn get(&self, name: &str) -> Option<&str> {
+        self.positions.get(name).map(|position| self.list[*position].1.as_str())
     }
 }
 
@@ -114,14 +184,15 @@ fn from_source(
     around: &Around,
     objects: &Objects,
     source: &EnvVarSource,
-) -> Result<Option<String>, PodError> {
+) -> Result<Option<Vec<u8>>, PodError> {
+    let text = |text: String| Some(text.into_bytes());
     let bad = |message: String| PodError::new(CONFIG_ERROR, message);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(reference) = &source.field_ref {
-        return downward::field(pod, around, &reference.field_path).map(Some).map_err(bad);
+        return downward::field(pod, around, &reference.field_path).map(text).map_err(bad);
     }
     if let Some(selector) = &source.resource_field_ref {
-        return downward::resource(pod, around, selector, Some(wanted)).map(Some).map_err(bad);
+        return downward::resource(pod, around, selector, Some(wanted)).map(text).map_err(bad);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional.unwrap_or_default();
@@ -132,7 +203,7 @@ fn from_source(
                 "couldn't find key {} in ConfigMap {namespace}/{}",
                 reference.key, reference.name
             ))),
-            value => Ok(value.cloned()),
+            value => Ok(value.cloned().and_then(text)),
         };
     }
     if let Some(reference) = &source.secret_key_ref {
@@ -144,7 +215,7 @@ fn from_source(
                 "couldn't find key {} in Secret {namespace}/{}",
                 reference.key, reference.name
             ))),
-            value => Ok(value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned())),
+            value => Ok(value.map(|bytes| bytes.0.clone())),
         };
     }
     Err(bad("this kind of env valueFrom is not supported by this node".to_owned()))
@@ -178,13 +249,16 @@ fn secret<'a>(
 pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+    // The text after the last `)` has no reference and is not searched for one again and again.
+    let tail = text.len() - text.rfind(')').unwrap_or(0);
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
         if let Some(after) = rest.strip_prefix('$') {
             out.push('$');
             rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|it| it.split_once(')'))
+        } else if let Some((name, after)) =
+            rest.strip_prefix('(').filter(|_| rest.len() > tail).and_then(|it| it.split_once(')'))
         {
             match lookup(name) {
                 Some(value) => out.push_str(&value),
@@ -198,16 +272,32 @@ pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> Str
     out + rest
 }
 
+/// Values by name.
+pub(super) type Lookup<'a> = BTreeMap<&'a str, &'a str>;
+
+pub(super) fn lookup(env: &[(String, String)]) -> Lookup<'_> {
+    env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
+/// Expands the words of a command or its arguments.
+pub(super) fn expand_words(words: &[String], env: &Lookup<'_>) -> Result<Vec<String>, String> {
+    let mut budget = Budget::default();
+    let words = words.iter().map(|word| budget.expand(word, |name| env.get(name).copied()));
+    words.collect::<Result<_, _>>().map_err(|why| format!("the command line is {why}"))
+}
+
 /// Expands a `subPathExpr`, in which an unset or empty variable is an error.
-pub(super) fn expand_strictly(text: &str, env: &[(String, String)]) -> Result<String, String> {
+pub(super) fn expand_strictly(text: &str, env: &Lookup<'_>) -> Result<String, String> {
     let mut missing = BTreeSet::new();
-    let expanded = expand(text, |name| {
-        let found = env.iter().find(|(known, value)| known == name && !value.is_empty());
+    // Linux's PATH_MAX, beside the references themselves.
+    let expanded = Budget::new(text.len() + 4_096).expand(text, |name| {
+        let found = env.get(name).copied().filter(|value| !value.is_empty());
         if found.is_none() {
             missing.insert(name.to_owned());
         }
-        found.map(|(_, value)| value.clone())
+        found
     });
+    let expanded = expanded.map_err(|why| format!("the expanded subPathExpr is {why}"))?;
     if missing.is_empty() {
         return Ok(expanded);
     }

@@ -126,3 +126,30 @@ fn what_is_missing_is_named() {
         assert_eq!((error.reason, error.message.as_str()), (CONFIG_ERROR, message));
     }
 }
+
+#[test]
+fn references_cannot_multiply_without_bound() {
+    let doubling = (1..64)
+        .map(|n| json!({"name": format!("V{n}"), "value": format!("$(V{0})$(V{0})", n - 1)}));
+    let env: Vec<_> = [json!({"name": "V0", "value": "x"})].into_iter().chain(doubling).collect();
+    let error = built(json!({"name": "c", "env": env}), &objects()).unwrap_err();
+    assert_eq!(error.message, "the container's environment is larger than 8388608 bytes");
+
+    let large = "x".repeat(1 << 20);
+    let (env, many) = (Lookup::from([("A", large.as_str())]), "$(A)".repeat(100_000));
+    assert!(expand_strictly(&many, &env).unwrap_err().contains("subPathExpr is larger"));
+    assert!(expand_words(&[many], &env).unwrap_err().contains("command line is larger"));
+    assert!(expand_words(&vec!["$(A)".to_owned(); 9], &env).is_err());
+    assert_eq!(expand_words(&["$(A)".to_owned()], &env).unwrap(), [large.as_str()]);
+}
+
+#[test]
+fn a_secret_that_is_not_utf8_is_not_passed_on_altered() {
+    let secret = serde_json::from_value(json!({"data": {"pw": "Yf/+Yg=="}})).unwrap();
+    let objects =
+        Objects { secrets: [("s".to_owned(), Some(secret))].into(), ..Objects::default() };
+    let mut container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}]});
+    assert_eq!(built(container.clone(), &objects).unwrap_err().reason, "CreateContainerError");
+    container["env"] = json!([{"name": "pw", "value": "text"}]);
+    assert_eq!(built(container, &objects).unwrap(), ["pw=text"]);
+}

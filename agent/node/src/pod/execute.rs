@@ -8,7 +8,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 use kube::ResourceExt as _;
 
-use super::plan::SyncStep;
+use super::plan::{self, SyncStep};
 use super::worker::Worker;
 use super::{Failure, PodError, Waiting, ephemeral, files, image, spec};
 use crate::events::EventType;
@@ -98,10 +98,11 @@ impl Worker {
         }
     }
 
-    fn sandbox_spec(&self, pod: &Pod, attempt: u32) -> SandboxSpec {
+    /// Also gives the warnings about the pod's resolver settings.
+    fn sandbox_spec(&self, pod: &Pod, attempt: u32) -> (SandboxSpec, Vec<String>) {
         let meta = &pod.metadata;
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
-        let (log_dir, dns) = match &self.shared.volumes {
+        let (log_dir, mut dns) = match &self.shared.volumes {
             None => (String::new(), None),
             Some(volumes) => {
                 let folder =
@@ -111,7 +112,8 @@ impl Worker {
                 (folder.display().to_string(), Some(dns))
             }
         };
-        spec::sandbox(pod, &self.shared.node, attempt, log_dir, dns)
+        let warnings = dns.as_mut().map(files::fit_limits).unwrap_or_default();
+        (spec::sandbox(pod, &self.shared.node, attempt, log_dir, dns), warnings)
     }
 
     async fn run_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), PodError> {
@@ -120,12 +122,16 @@ impl Worker {
             self.shared.events.pod(pod, EventType::Normal, "SandboxChanged", text);
         }
         self.prepare_resource_claims(pod).await?;
-        let mut spec = self.sandbox_spec(pod, attempt);
+        let (mut spec, warnings) = self.sandbox_spec(pod, attempt);
+        for warning in warnings {
+            self.shared.events.pod(pod, EventType::Warning, "DNSConfigForming", warning);
+        }
         if !spec.log_dir.is_empty() {
             std::fs::create_dir_all(&spec.log_dir)
                 .map_err(|error| PodError::new("CreatePodSandboxError", error.to_string()))?;
         }
         let made = async {
+            files::check_hostname(&spec.hostname)?;
             spec.handler = self.runtime_handler(pod).await?;
             spec.sharing.user_namespace = self.user_namespace(pod).await?;
             self.shared.runtime.run_sandbox(&spec).await.map_err(|it| it.to_string())
@@ -171,6 +177,9 @@ impl Worker {
             Some(state) if state.liveness_failed => it.liveness_probe.as_ref(),
             _ => None,
         });
+        if probe.is_some() && wanted.is_some_and(|it| plan::restarts_unhealthy(pod, it)) {
+            self.local.to_restart.insert(id.to_owned());
+        }
         let grace = probe.and_then(|it| it.termination_grace_period_seconds);
         let grace = grace.map_or(grace_of(pod), |it| Duration::from_secs(it.max(0) as u64));
         let mut updates = self.updates.clone();
@@ -283,7 +292,7 @@ impl Worker {
             };
             spec.processes_of.clone_from(&found.ok_or_else(missing)?.id);
         }
-        let mut sandbox_spec = self.sandbox_spec(pod, sandbox.attempt);
+        let (mut sandbox_spec, _) = self.sandbox_spec(pod, sandbox.attempt);
         sandbox_spec.sharing = spec.sharing;
         if !sandbox_spec.log_dir.is_empty() {
             let folder = std::path::Path::new(&sandbox_spec.log_dir).join(&wanted.name);

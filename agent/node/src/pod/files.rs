@@ -10,6 +10,10 @@ use crate::runtime::Dns;
 
 /// Longest hostname Linux takes.
 const HOSTNAME_MAX: usize = 63;
+/// What resolvers read of a resolv.conf (Kubernetes' limits).
+const SERVERS_MAX: usize = 3;
+const SEARCHES_MAX: usize = 32;
+const SEARCH_BYTES_MAX: usize = 2_048;
 
 /// The name the kernel shows in the pod: its hostname, or its full DNS name if it asks for that.
 pub(super) fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
@@ -19,6 +23,18 @@ pub(super) fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
         Some(domain) => format!("{host}.{domain}"),
         None => host,
     }
+}
+
+/// Refuses a full name that the kernel would not take.
+pub(super) fn check_hostname(name: &str) -> Result<(), String> {
+    if name.len() <= HOSTNAME_MAX + 1 {
+        return Ok(());
+    }
+    Err(format!(
+        "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
+         (64 characters is the max, {} characters requested)",
+        name.len()
+    ))
 }
 
 /// The pod's hostname: its own wish, or its name cut to what Linux takes.
@@ -35,7 +51,8 @@ pub(super) fn hostname(pod: &Pod) -> String {
 
 /// The pod's name in the cluster's DNS, if it asked for one with `subdomain`.
 fn domain(pod: &Pod, cluster: &str) -> Option<String> {
-    let subdomain = pod.spec.as_ref()?.subdomain.as_ref().filter(|it| !it.is_empty())?;
+    let spec = pod.spec.as_ref().filter(|it| it.hostname_override.is_none())?;
+    let subdomain = spec.subdomain.as_ref().filter(|it| !it.is_empty())?;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     Some(format!("{subdomain}.{namespace}.svc.{cluster}"))
 }
@@ -46,8 +63,8 @@ pub(super) fn hosts(pod: &Pod, ip: Option<&str>, node: &NodeContext) -> String {
         "# Kubernetes-managed hosts file.\n\
          127.0.0.1\tlocalhost\n\
          ::1\tlocalhost ip6-localhost ip6-loopback\n\
-         fe00::\tip6-localnet\n\
-         fe00::\tip6-mcastprefix\n\
+         fe00::0\tip6-localnet\n\
+         fe00::0\tip6-mcastprefix\n\
          fe00::1\tip6-allnodes\n\
          fe00::2\tip6-allrouters\n",
     );
@@ -100,18 +117,11 @@ pub(super) fn dns(pod: &Pod, context: &NodeContext, node: &str) -> Dns {
         _ => parse(node),
     };
     if let Some(wish) = &spec.dns_config {
-        let add = |list: &mut Vec<String>, more: &Option<Vec<String>>| {
-            for it in
-                more.iter().flatten().filter(|it| !list.contains(it)).cloned().collect::<Vec<_>>()
-            {
-                list.push(it);
-            }
-        };
-        add(&mut dns.servers, &wish.nameservers);
-        add(&mut dns.searches, &wish.searches);
+        dns.servers.extend(wish.nameservers.iter().flatten().cloned());
+        dns.searches.extend(wish.searches.iter().flatten().cloned());
         for option in wish.options.iter().flatten() {
             let name = option.name.as_deref().unwrap_or_default();
-            let text = match &option.value {
+            let text = match option.value.as_ref().filter(|it| !it.is_empty()) {
                 Some(value) => format!("{name}:{value}"),
                 None => name.to_owned(),
             };
@@ -119,7 +129,37 @@ pub(super) fn dns(pod: &Pod, context: &NodeContext, node: &str) -> Dns {
             dns.options.push(text);
         }
     }
+    for list in [&mut dns.servers, &mut dns.searches] {
+        let mut seen = std::collections::BTreeSet::new();
+        list.retain(|it| seen.insert(it.clone()));
+    }
     dns
+}
+
+/// Cuts off what resolvers would not read, and gives a warning for each list that was cut.
+pub(super) fn fit_limits(dns: &mut Dns) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if dns.servers.len() > SERVERS_MAX {
+        dns.servers.truncate(SERVERS_MAX);
+        warnings.push(format!(
+            "Nameserver limits were exceeded, some nameservers have been omitted, the applied \
+             nameserver line is: {}",
+            dns.servers.join(" ")
+        ));
+    }
+    let count = dns.searches.len();
+    dns.searches.truncate(SEARCHES_MAX);
+    while dns.searches.join(" ").len() > SEARCH_BYTES_MAX {
+        dns.searches.pop();
+    }
+    if dns.searches.len() < count {
+        warnings.push(format!(
+            "Search Line limits were exceeded, some search paths have been omitted, the applied \
+             search line is: {}",
+            dns.searches.join(" ")
+        ));
+    }
+    warnings
 }
 
 fn cluster_dns(pod: &Pod, context: &NodeContext, node: &str) -> Dns {
@@ -139,11 +179,18 @@ fn parse(resolv_conf: &str) -> Dns {
     let mut dns = Dns::default();
     for line in resolv_conf.lines() {
         let mut words = line.split_whitespace();
-        let list = |words: std::str::SplitWhitespace<'_>| words.map(str::to_owned).collect();
         match words.next() {
             Some("nameserver") => dns.servers.extend(words.next().map(str::to_owned)),
-            Some("search") => dns.searches = list(words),
-            Some("options") => dns.options = list(words),
+            Some("search") => {
+                let domains = words.map(|it| it.trim_end_matches('.')).filter(|it| !it.is_empty());
+                dns.searches = domains.map(str::to_owned).collect();
+            }
+            Some("options") => {
+                for option in words {
+                    dns.options.retain(|known| known.split(':').next() != option.split(':').next());
+                    dns.options.push(option.to_owned());
+                }
+            }
             _ => {}
         }
     }

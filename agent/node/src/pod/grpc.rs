@@ -46,7 +46,14 @@ pub(super) async fn check(
         let status = answer.map_err(|error| format!("error: health rpc probe failed: {error}"))?;
         match status.into_inner().status {
             SERVING => Ok(()),
-            other => Err(format!("service unhealthy (responded with {other})")),
+            other => {
+                let name = match other {
+                    2 => "NOT_SERVING",
+                    3 => "SERVICE_UNKNOWN",
+                    _ => "UNKNOWN",
+                };
+                Err(format!("service unhealthy (responded with {name:?})"))
+            }
         }
     };
     match tokio::time::timeout(timeout, ask).await {

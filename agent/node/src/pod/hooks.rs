@@ -66,23 +66,17 @@ impl Shared {
         let Some(hook) = hook else { return };
         let observed = self.runtime.observe(uid).await.unwrap_or_default();
         let ip = self.node.around(pod, &observed).pod_ips.first().cloned().unwrap_or_default();
-        match tokio::time::timeout(grace, self.run_hook(wanted, hook, id, &ip, grace)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!(pod = %uid, container = wanted.name, error, "a preStop hook failed");
-                let text = "PreStopHook failed";
-                self.events.container(
-                    pod,
-                    &wanted.name,
-                    EventType::Warning,
-                    "FailedPreStopHook",
-                    text,
-                );
-            }
-            Err(_) => {
-                tracing::info!(pod = %uid, container = wanted.name, "a preStop hook took too long");
-            }
-        }
+        let error =
+            match tokio::time::timeout(grace, self.run_hook(wanted, hook, id, &ip, grace)).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error,
+                // A sleep may take the whole grace period.
+                Err(_) if hook.sleep.is_some() => return,
+                Err(_) => "it outlasted the grace period".to_owned(),
+            };
+        tracing::warn!(pod = %uid, container = wanted.name, error, "a preStop hook failed");
+        let text = "PreStopHook failed";
+        self.events.container(pod, &wanted.name, EventType::Warning, "FailedPreStopHook", text);
     }
 
     async fn run_hook(

@@ -29,12 +29,15 @@ pub(super) struct Request {
 impl Request {
     /// The request a probe or hook describes, to the pod unless it names a host.
     pub(super) fn new(get: &HTTPGetAction, wanted: &Wanted, ip: &str) -> Result<Self, String> {
-        let path = get.path.clone().unwrap_or_default();
+        let path = get.path.as_deref().unwrap_or_default();
+        // Escapes what a request line cannot carry, and leaves a fragment out.
+        let url = format!("http://pod/{}", path.strip_prefix('/').unwrap_or(path));
+        let url = url::Url::parse(&url).map_err(|error| error.to_string())?;
         let headers = get.http_headers.iter().flatten();
         Ok(Self {
             host: get.host.clone().filter(|it| !it.is_empty()).unwrap_or_else(|| ip.to_owned()),
             port: port(&get.port, wanted)?,
-            path: if path.starts_with('/') { path } else { format!("/{path}") },
+            path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
             tls: get.scheme.as_deref() == Some("HTTPS"),
             headers: headers.map(|it| (it.name.clone(), it.value.clone())).collect(),
         })
@@ -67,10 +70,12 @@ pub(super) fn port(port: &IntOrString, wanted: &Wanted) -> Result<u16, String> {
             .map(|it| it.container_port)
             .or_else(|| name.parse().ok()),
     };
-    number
-        .and_then(|number| u16::try_from(number).ok())
-        .filter(|number| *number > 0)
-        .ok_or_else(|| format!("couldn't find port: {port:?}"))
+    number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0).ok_or_else(
+        || match port {
+            IntOrString::Int(number) => format!("invalid port number: {number}"),
+            IntOrString::String(name) => format!("port {name:?} is not declared by the container"),
+        },
+    )
 }
 
 /// An answer.
@@ -83,17 +88,13 @@ pub(super) struct Answer {
 
 /// Asks, and waits for the answer no longer than `patience`.
 pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer, String> {
-    match tokio::time::timeout(patience, follow(request.clone())).await {
-        Ok(answer) => answer.map_err(|error| {
-            let scheme = if request.tls { "https" } else { "http" };
-            let Request { host, port, path, .. } = request;
-            format!("Get \"{scheme}://{host}:{port}{path}\": {error}")
-        }),
-        Err(_) => {
-            Err("context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
-                .to_owned())
-        }
-    }
+    let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
+    let answer = tokio::time::timeout(patience, follow(request.clone())).await;
+    answer.unwrap_or_else(|_| Err(late.to_owned())).map_err(|error| {
+        let scheme = if request.tls { "https" } else { "http" };
+        let Request { host, port, path, .. } = request;
+        format!("Get \"{scheme}://{host}:{port}{path}\": {error}")
+    })
 }
 
 /// Follows redirects on the same host. One that leads elsewhere is returned as the answer.
@@ -197,7 +198,8 @@ fn tls_config() -> Result<rustls::ClientConfig, String> {
     Ok(config)
 }
 
-/// Takes any certificate. Signatures are still checked, so the handshake itself is sound.
+/// Takes any certificate. A signature by an unknown key proves nothing, and checking it would refuse
+/// what rustls cannot parse, such as X.509 version 1.
 #[derive(Debug)]
 struct Anyone(Arc<rustls::crypto::CryptoProvider>);
 
@@ -215,22 +217,20 @@ impl ServerCertVerifier for Anyone {
 
     fn verify_tls12_signature(
         &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &rustls::DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &rustls::DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(
         &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &rustls::DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &rustls::DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {

@@ -32,7 +32,7 @@ mod status_writer;
 mod terminate;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub(crate) use self::dispatch::run_gated;
 pub(crate) use self::execute::grace_of;
 pub use self::known::Known;
 pub use self::resize::Actuated;
-pub(crate) use self::resources::cgroup;
+pub(crate) use self::resources::{cgroup, pod_limit};
 use crate::api::ObjectSource;
 use crate::downward::Around;
 use crate::events::Recorder;
@@ -101,6 +101,8 @@ pub struct Local {
     pub sandbox_retry_at: Millis,
     /// Probes' findings, by container id.
     pub probes: BTreeMap<String, ProbeState>,
+    /// The runs that are followed by another whatever their exit code, by container id.
+    pub to_restart: BTreeSet<String>,
     /// What `recursiveReadOnly: IfPossible` comes to, once that is known.
     pub recursive_read_only: Option<bool>,
 }
@@ -114,6 +116,17 @@ impl Local {
         for it in init.chain(status.container_statuses.iter().flatten()) {
             let id = it.container_id.as_deref().and_then(|id| id.split_once("://"));
             let Some((_, id)) = id else { continue };
+            // The earlier agent was about to restart it.
+            if it.state.as_ref().is_some_and(|state| state.waiting.is_some())
+                && it
+                    .last_state
+                    .as_ref()
+                    .and_then(|last| last.terminated.as_ref())
+                    .is_some_and(|end| end.container_id == it.container_id)
+                && crate::pod_spec::app_containers(pod).iter().any(|app| app.name == it.name)
+            {
+                self.to_restart.insert(id.to_owned());
+            }
             let runs =
                 |run: &crate::runtime::Container| run.id == id && run.state == RunState::Running;
             if observed.containers.iter().any(runs) {

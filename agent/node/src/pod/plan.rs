@@ -3,6 +3,8 @@
 //! In: the pod, what the runtime runs of it, what the worker remembers, the time. Out: steps in
 //! order. A newcomer's trap: a plan is one short move, not the whole way. After its steps are done
 //! the worker looks again and plans again, so a step never relies on the result of another.
+// Differs from Kubernetes: a container that a probe killed is restarted even if it exits with 0 and a
+// back-off is due.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,6 +87,18 @@ pub struct View<'a> {
     pub local: &'a Local,
     /// Now.
     pub now: Millis,
+}
+
+impl View<'_> {
+    /// Whether a run that has ended is followed by another.
+    pub(super) fn restarts(self, policy: Policy, wanted: &Wanted, run: &Container) -> bool {
+        self.local.to_restart.contains(&run.id) || policy.restarts_container(wanted, run.exit_code)
+    }
+}
+
+/// Whether a container is restarted after a failed liveness or startup probe.
+pub(super) fn restarts_unhealthy(pod: &Pod, wanted: &Wanted) -> bool {
+    wanted.restart_policy.as_deref().map_or(Policy::of(pod), Policy::named) != Policy::Never
 }
 
 /// When a container that ended is started again.
@@ -180,9 +194,8 @@ pub fn finished(view: View<'_>) -> bool {
     let policy = Policy::of(view.pod);
     let ended_for_good = |container: &Wanted| {
         let latest = view.observed.latest(&container.name);
-        latest.is_some_and(|it| {
-            it.state == RunState::Exited && !policy.restarts_container(container, it.exit_code)
-        })
+        latest
+            .is_some_and(|it| it.state == RunState::Exited && !view.restarts(policy, container, it))
     };
     let init_failed = init_containers(view.pod).iter().filter(|it| !is_sidecar(it)).any(|it| {
         let latest = view.observed.latest(&it.name);
@@ -285,10 +298,7 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
         // It ran in a sandbox that is no more. An init container runs anew; others as their
         // policy has it.
         let is_init = init_containers(view.pod).iter().any(|it| it.name == *name);
-        if is_init
-            || latest.state != RunState::Exited
-            || policy.restarts_container(wanted, latest.exit_code)
-        {
+        if is_init || latest.state != RunState::Exited || view.restarts(policy, wanted, latest) {
             start(view, wanted, latest.attempt + 1, None, plan);
         }
         return;
@@ -317,7 +327,7 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
             }
         }
         RunState::Exited => {
-            if policy.restarts_container(wanted, latest.exit_code) {
+            if view.restarts(policy, wanted, latest) {
                 let ended = latest.finished_at / 1_000_000;
                 start(view, wanted, latest.attempt + 1, Some(ended), plan);
             }
@@ -345,12 +355,10 @@ fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option
         return Some(format!("Container {name} definition changed, will be restarted"));
     }
     let probes = view.local.probes.get(&latest.id)?;
-    if probes.startup_failed {
-        return Some(format!("Container {name} failed startup probe, will be restarted"));
-    }
-    probes
-        .liveness_failed
-        .then(|| format!("Container {name} failed liveness probe, will be restarted"))
+    let probe = if probes.startup_failed { "startup" } else { "liveness" };
+    let then = if restarts_unhealthy(view.pod, wanted) { ", will be restarted" } else { "" };
+    (probes.startup_failed || probes.liveness_failed)
+        .then(|| format!("Container {name} failed {probe} probe{then}"))
 }
 
 /// What of a container, when changed, makes a new one necessary: its image, all that may change.

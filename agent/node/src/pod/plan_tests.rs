@@ -223,3 +223,13 @@ fn an_ephemeral_container_runs_once_and_nobody_waits_for_it() {
         assert_eq!(planned(&pod, words, &Local::default()), wanted, "{words}");
     }
 }
+
+#[test]
+fn a_container_killed_by_a_probe_has_not_succeeded() {
+    let pod = pod("OnFailure", &[], &["web"]);
+    let mut local = Local { to_restart: ["web0".to_owned()].into(), ..Local::default() };
+    assert_eq!(planned(&pod, "s0+ web/0=exit0", &local), "start web/1");
+    assert_eq!(planned(&pod, "s0+ web/1=exit0 web/0=exit0", &local), "stop s0, finished");
+    local.restarts.entry("web".to_owned()).or_default().tried(990_000, 995_000);
+    assert_eq!(planned(&pod, "s0+ web/0=exit0", &local), "hold web CrashLoopBackOff");
+}

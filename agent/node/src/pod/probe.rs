@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::worker::Worker;
-use super::{Local, Shared, http};
+use super::{Local, Shared, env, http};
 use crate::events::EventType;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
-use crate::runtime::{Observed, RunState};
+use crate::runtime::{Observed, RunState, RuntimeError};
 
 /// Findings waiting for the worker.
 const FINDINGS_MAX: usize = 64;
@@ -50,7 +50,7 @@ pub(super) struct Finding {
     kind: ProbeKind,
     /// The verdict, once its threshold is reached.
     verdict: Option<bool>,
-    /// What a failed try said.
+    /// The event for a try that failed or could not be made.
     failure: Option<String>,
 }
 
@@ -169,14 +169,20 @@ impl Worker {
             self.local.adopt(pod, observed);
         }
         self.local.probes.retain(|id, _| observed.containers.iter().any(|it| it.id == *id));
+        self.local.to_restart.retain(|id| observed.containers.iter().any(|it| it.id == *id));
         self.probes.follow(&self.shared, pod, observed, &self.local, stopping);
     }
 
     /// Takes a finding in.
     pub(super) fn note(&mut self, pod: &Pod, finding: &Finding) {
         if let Some(failure) = &finding.failure {
-            let text = format!("{} probe failed: {failure}", finding.kind.name());
-            self.shared.events.container(pod, &finding.name, EventType::Warning, "Unhealthy", text);
+            self.shared.events.container(
+                pod,
+                &finding.name,
+                EventType::Warning,
+                "Unhealthy",
+                failure,
+            );
         }
         let Some(verdict) = finding.verdict else { return };
         let state = self.local.probes.entry(finding.container.clone()).or_default();
@@ -188,6 +194,20 @@ impl Worker {
             (ProbeKind::Readiness, good) => state.ready = good,
             (ProbeKind::Liveness, good) => state.liveness_failed = !good,
         }
+    }
+}
+
+/// A try that did not succeed.
+enum Miss {
+    /// The container gave the wrong answer, or none.
+    Failed(String),
+    /// It could not be asked. As in the kubelet, that counts neither for it nor against it.
+    Errored(String),
+}
+
+impl From<String> for Miss {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
     }
 }
 
@@ -225,11 +245,14 @@ impl Prober {
             let begun = kijabi_common::clock::now();
             let result = self.probe_once(timeout).await;
             let good = result.is_ok();
-            let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
-            self.shared.known.count_probe(uid, &self.wanted.name, self.kind.name(), good);
-            run = if run.0 == good { (good, run.1 + 1) } else { (good, 1) };
+            let counts = !matches!(result, Err(Miss::Errored(_)));
+            if counts {
+                let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
+                self.shared.known.count_probe(uid, &self.wanted.name, self.kind.name(), good);
+                run = if run.0 == good { (good, run.1.saturating_add(1)) } else { (good, 1) };
+            }
             // A first failure of a readiness probe changes nothing: not ready is how it begins.
-            let reached = run.1 >= wanted_runs(good) && verdict != Some(good);
+            let reached = counts && run.1 >= wanted_runs(good) && verdict != Some(good);
             if reached {
                 verdict = Some(good);
             }
@@ -239,7 +262,13 @@ impl Prober {
                     name: self.wanted.name.clone(),
                     kind: self.kind,
                     verdict: reached.then_some(good),
-                    failure: result.err(),
+                    failure: result.err().map(|miss| match miss {
+                        Miss::Failed(why) => format!("{} probe failed: {why}", self.kind.name()),
+                        Miss::Errored(why) => format!(
+                            "{} probe errored and resulted in unknown state: {why}",
+                            self.kind.name()
+                        ),
+                    }),
                 };
                 if self.sender.send(finding).await.is_err() {
                     return;
@@ -255,32 +284,46 @@ impl Prober {
         }
     }
 
-    /// One try. The error is what the event tells.
-    async fn probe_once(&self, timeout: Duration) -> Result<(), String> {
+    async fn exec(&self, command: &[String], timeout: Duration) -> Result<(), Miss> {
+        // Only the values that the pod spells out.
+        let variables = self.wanted.env.iter().flatten();
+        let literal: env::Lookup<'_> = variables
+            .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()))
+            .collect();
+        let command = env::expand_words(command, &literal).map_err(Miss::Errored)?;
+        let exec = self.shared.runtime.exec(&self.container, &command, timeout);
+        let output = match tokio::time::timeout(timeout, exec).await {
+            Ok(Ok(output)) => output,
+            Err(_)
+            | Ok(Err(
+                RuntimeError::Timeout | RuntimeError::Refused { code: "DeadlineExceeded", .. },
+            )) => {
+                let (command, timeout) = (command.join(" "), super::backoff::go_duration(timeout));
+                return Err(
+                    format!("command timed out: {command:?} timed out after {timeout}").into()
+                );
+            }
+            Ok(Err(error)) => return Err(Miss::Errored(error.to_string())),
+        };
+        let mut text = [output.stdout, output.stderr].concat();
+        text.truncate(crate::limits::PROBE_BODY_BYTES);
+        match output.code {
+            0 => Ok(()),
+            _ => Err(String::from_utf8_lossy(&text).into_owned().into()),
+        }
+    }
+
+    /// One try.
+    async fn probe_once(&self, timeout: Duration) -> Result<(), Miss> {
         // Nothing listens behind a simulated container; its probes succeed as its containers run.
         if self.shared.volumes.is_none() {
             return Ok(());
         }
         if let Some(exec) = &self.probe.exec {
-            let literal = |name: &str| {
-                self.wanted.env.iter().flatten().rfind(|it| it.name == name)?.value.clone()
-            };
-            let command: Vec<_> =
-                exec.command.iter().flatten().map(|it| super::env::expand(it, literal)).collect();
-            let exec = self.shared.runtime.exec(&self.container, &command, timeout);
-            let output = tokio::time::timeout(timeout, exec).await;
-            let output = output
-                .map_err(|_| format!("command timed out: {command:?} timed out after {timeout:?}"))?
-                .map_err(|error| error.to_string())?;
-            let mut text = [output.stdout, output.stderr].concat();
-            text.truncate(crate::limits::PROBE_BODY_BYTES);
-            return match output.code {
-                0 => Ok(()),
-                _ => Err(String::from_utf8_lossy(&text).into_owned()),
-            };
+            return self.exec(exec.command.as_deref().unwrap_or_default(), timeout).await;
         }
         if let Some(get) = &self.probe.http_get {
-            let request = http::Request::new(get, &self.wanted, &self.ip)?;
+            let request = http::Request::new(get, &self.wanted, &self.ip).map_err(Miss::Errored)?;
             let answer = http::get(&request, timeout).await?;
             return match answer.status {
                 200..300 => Ok(()),
@@ -301,27 +344,27 @@ impl Prober {
                 }
                 status => {
                     tracing::trace!(status, body = answer.body, "a probe failed");
-                    Err(format!("HTTP probe failed with statuscode: {status}"))
+                    Err(format!("HTTP probe failed with statuscode: {status}").into())
                 }
             };
         }
         if let Some(tcp) = &self.probe.tcp_socket {
-            let port = http::port(&tcp.port, &self.wanted)?;
+            let port = http::port(&tcp.port, &self.wanted).map_err(Miss::Errored)?;
             let host = tcp.host.clone().filter(|it| !it.is_empty()).unwrap_or(self.ip.clone());
             let connect = tokio::net::TcpStream::connect((host.as_str(), port));
             return match tokio::time::timeout(timeout, connect).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => {
                     let what = http::go_errno(&error);
-                    Err(format!("dial tcp {host}:{port}: connect: {what}"))
+                    Err(format!("dial tcp {host}:{port}: connect: {what}").into())
                 }
-                Err(_) => Err(format!("dial tcp {host}:{port}: i/o timeout")),
+                Err(_) => Err(format!("dial tcp {host}:{port}: i/o timeout").into()),
             };
         }
         if let Some(grpc) = &self.probe.grpc {
             let service = grpc.service.clone().unwrap_or_default();
-            return super::grpc::check(&self.ip, grpc.port, service, timeout).await;
+            return Ok(super::grpc::check(&self.ip, grpc.port, service, timeout).await?);
         }
-        Err("missing probe handler".to_owned())
+        Err(Miss::Errored("missing probe handler".to_owned()))
     }
 }

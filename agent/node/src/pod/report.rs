@@ -2,6 +2,7 @@
 //!
 //! The watch lags behind what was sent, so a new status builds on the last computed one and not on
 //! the watched one. Otherwise transition times would flap.
+// Differs from Kubernetes: a container that is killed for lack of memory gets an event.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,13 +12,18 @@ use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::Waiting;
+use super::ephemeral::ephemeral_containers;
 use super::execute::Outcome;
 use super::plan::{SyncStep, View};
 use super::status::{self, Context};
 use super::status_writer::with_foreign_conditions;
 use super::worker::Worker;
-use crate::limits::{TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES};
-use crate::pod_spec::{app_containers, init_containers};
+use crate::events::EventType;
+use crate::limits::{
+    TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES,
+    TERMINATION_MESSAGES_BYTES,
+};
+use crate::pod_spec::{all_containers, app_containers, init_containers};
 use crate::runtime::{Observed, RunState};
 use crate::server::logs;
 use crate::time;
@@ -118,9 +124,13 @@ impl Worker {
             if self.messages.contains_key(&it.id) {
                 continue;
             }
+            if it.reason == "OOMKilled" && !is_reported(pod, &it.id) {
+                let text = format!("Container {} ran out of memory and was killed", it.name);
+                self.shared.events.container(pod, &it.name, EventType::Warning, "OOMKilled", text);
+            }
             let file = format!("containers/{}/{}", it.name, it.attempt);
             let path = volumes.pod_folder(&self.uid).join(file);
-            let mut message = read_start(&path, TERMINATION_MESSAGE_BYTES);
+            let mut message = read_end(&path, TERMINATION_MESSAGE_BYTES);
             let policy = app_containers(pod)
                 .iter()
                 .chain(init_containers(pod))
@@ -135,16 +145,31 @@ impl Worker {
             if message.is_empty() {
                 message.clone_from(&it.message);
             }
+            let containers = all_containers(pod).count() + ephemeral_containers(pod).len();
+            let share = TERMINATION_MESSAGES_BYTES / containers.max(1);
+            let end = (0..=share.min(message.len())).rfind(|at| message.is_char_boundary(*at));
+            message.truncate(end.unwrap_or(0));
             self.messages.insert(it.id.clone(), message);
         }
     }
 }
 
-fn read_start(path: &std::path::Path, bytes_max: usize) -> String {
-    use std::io::Read as _;
+/// Whether the pod's status shows the end of this run, which an earlier agent then has seen.
+fn is_reported(pod: &Pod, id: &str) -> bool {
+    let lists =
+        pod.status.iter().flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
+    let states = lists.flatten().flatten().flat_map(|it| [&it.state, &it.last_state]).flatten();
+    let mut ids = states.filter_map(|it| it.terminated.as_ref()?.container_id.as_deref());
+    ids.any(|it| it.ends_with(id))
+}
+
+fn read_end(path: &std::path::Path, bytes_max: usize) -> String {
+    use std::io::{Read as _, Seek as _, SeekFrom};
 
     let mut bytes = Vec::new();
-    if let Ok(file) = std::fs::File::open(path) {
+    if let Ok(mut file) = std::fs::File::open(path) {
+        // This fails for a shorter file, which is read from its start.
+        let _ = file.seek(SeekFrom::End(-(bytes_max as i64)));
         let _ = file.take(bytes_max as u64).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()

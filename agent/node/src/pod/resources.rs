@@ -53,7 +53,8 @@ pub(super) fn pod_request(pod: &Pod, name: &str) -> i64 {
         .saturating_add(overhead_of(pod, name))
 }
 
-fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
+/// What the pod is limited to as a whole, overhead included.
+pub(crate) fn pod_limit(pod: &Pod, name: &str) -> Option<i64> {
     let summed = || peak(pod, |it| bounds(it.resources.as_ref(), name).1);
     Some(bounds(pod_level(pod), name).1.or_else(summed)?.saturating_add(overhead_of(pod, name)))
 }

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Container as Wanted, Pod, PodSecurityContext, SeccompProfile, SecurityContext,
+    Container as Wanted, Pod, PodSecurityContext, SeccompProfile, SecurityContext, Volume,
 };
 
-use super::env::expand;
+use super::env;
 use super::plan::{HASH, hash_of};
 use super::{NodeContext, PodError, files, resources};
 use crate::pod_spec::{app_containers, init_containers};
@@ -36,14 +36,15 @@ fn labels(pod: &Pod) -> BTreeMap<String, String> {
 /// root. Who could write there could make it delete or write anything on the node (CVE-2017-1002102).
 pub(super) fn is_read_only(pod: &Pod, volume: &str) -> bool {
     let volumes = pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default();
-    volumes.iter().filter(|it| it.name == volume).any(|it| {
-        it.config_map.is_some()
-            || it.image.is_some()
-            || it.secret.is_some()
-            || it.projected.is_some()
-            || it.downward_api.is_some()
-            || claim::is_read_only(it)
-    })
+    let mut named = volumes.iter().filter(|it| it.name == volume);
+    named.any(|it| is_written_by_agent(it) || it.image.is_some() || claim::is_read_only(it))
+}
+
+pub(super) fn is_written_by_agent(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.projected.is_some()
+        || volume.downward_api.is_some()
 }
 
 /// The sandbox of a pod.
@@ -157,12 +158,12 @@ pub(super) fn container(
     wanted: &Wanted,
     prepared: Prepared<'_>,
 ) -> Result<ContainerSpec, PodError> {
-    let lookup = |name: &str| {
-        prepared.env.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    let lookup = env::lookup(&prepared.env);
+    let expanded = |words: &Option<Vec<String>>| {
+        env::expand_words(words.as_deref().unwrap_or_default(), &lookup)
+            .map_err(|message| PodError::new("CreateContainerConfigError", message))
     };
-    let expanded = |list: &Option<Vec<String>>| {
-        list.iter().flatten().map(|text| expand(text, lookup)).collect::<Vec<_>>()
-    };
+    let (command, args) = (expanded(&wanted.command)?, expanded(&wanted.args)?);
     let mut all_labels = labels(pod);
     all_labels.insert(label::CONTAINER_NAME.to_owned(), wanted.name.clone());
     Ok(ContainerSpec {
@@ -170,8 +171,8 @@ pub(super) fn container(
         attempt: prepared.attempt,
         image: prepared.image.id.clone(),
         user_image: wanted.image.clone().unwrap_or_default(),
-        command: expanded(&wanted.command),
-        args: expanded(&wanted.args),
+        command,
+        args,
         working_dir: wanted.working_dir.clone().unwrap_or_default(),
         resources: resources::limits(pod, wanted, prepared.memory_total),
         security: security(pod, wanted, prepared.image)?,

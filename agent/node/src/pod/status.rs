@@ -175,7 +175,9 @@ fn container(
             // An init container that did its work counts as ready.
             status.ready = latest.exit_code == 0 && is_plain_init;
             // Only what will be started again waits; any other end is the last word.
-            let restarts = !context.stopping && runs_again(view.pod, wanted, latest.exit_code);
+            let restarts = !context.stopping
+                && (view.local.to_restart.contains(&latest.id)
+                    || runs_again(view.pod, wanted, latest.exit_code));
             match context.waiting.get(&wanted.name).filter(|_| restarts) {
                 Some(why) => {
                     status.last_state = Some(state);
@@ -306,7 +308,9 @@ fn phase(
         return "Pending".to_owned();
     }
     let restarts = app_containers(view.pod).iter().zip(apps).any(|(wanted, status)| {
-        exit_code(status).is_some_and(|code| policy.restarts_container(wanted, code))
+        let latest = view.observed.latest(&wanted.name);
+        latest.is_some_and(|run| view.local.to_restart.contains(&run.id))
+            || exit_code(status).is_some_and(|code| policy.restarts_container(wanted, code))
     });
     // While anything still runs (a sidecar being stopped), the pod has not come to its end.
     let lingers = view.observed.containers.iter().any(|it| it.state == RunState::Running);
@@ -373,7 +377,7 @@ fn conditions(
             ..PodCondition::default()
         }
     };
-    let containers_ready = unready(phase, apps, view);
+    let containers_ready = unready(phase, init, apps, view);
     let ready = containers_ready.clone().or_else(|| gates(view.pod));
     let sandbox = current_sandbox(view).is_none().then(|| (String::new(), String::new()));
     let mut list = vec![
@@ -382,7 +386,7 @@ fn conditions(
         condition("Ready", ready),
         condition("ContainersReady", containers_ready),
     ];
-    if list[1].reason.is_none() && phase == "Succeeded" && !init.is_empty() {
+    if list[1].reason.is_none() && phase == "Succeeded" {
         list[1].reason = Some("PodCompleted".to_owned());
     }
     list.push(find("PodScheduled").cloned().unwrap_or_else(|| condition("PodScheduled", None)));
@@ -392,19 +396,22 @@ fn conditions(
 /// None: the condition holds. Else why it does not.
 type Verdict = Option<(String, String)>;
 
-fn unready(phase: &str, apps: &[ContainerStatus], view: View<'_>) -> Verdict {
+fn unready(
+    phase: &str,
+    init: &[ContainerStatus],
+    apps: &[ContainerStatus],
+    view: View<'_>,
+) -> Verdict {
     match phase {
         "Succeeded" => return Some(("PodCompleted".to_owned(), String::new())),
         "Failed" => return Some(("PodFailed".to_owned(), String::new())),
         _ => {}
     }
-    let sidecars_ready = init_containers(view.pod).iter().filter(|it| is_sidecar(it)).all(|it| {
-        let latest = view.observed.latest(&it.name);
-        latest.is_some_and(|run| run.state == RunState::Running && view.local.is_ready(it, &run.id))
-    });
+    let init = init_containers(view.pod).iter().zip(init);
+    let sidecars = init.filter(|(wanted, _)| is_sidecar(wanted)).map(|(_, status)| status);
     let unready: Vec<&str> =
-        apps.iter().filter(|it| !it.ready).map(|it| it.name.as_str()).collect();
-    (!unready.is_empty() || !sidecars_ready).then(|| {
+        sidecars.chain(apps).filter(|it| !it.ready).map(|it| it.name.as_str()).collect();
+    (!unready.is_empty()).then(|| {
         let message = format!("containers with unready status: [{}]", unready.join(" "));
         ("ContainersNotReady".to_owned(), message)
     })

@@ -3,12 +3,14 @@
 //! Owns: TLS, who may ask, the paths. Must not know: how pods are run. A newcomer's trap: the TLS
 //! handshake lets clients without a certificate in, so that they get a 401 they can read; a
 //! certificate of another CA already fails in the handshake.
+// Differs from Kubernetes: connections and streams are bounded, with a share for each source and namespace.
 
 mod auth;
 mod figures;
 mod introspection;
 pub mod logs;
 mod rotation;
+mod slots;
 mod streams;
 mod tls;
 
@@ -29,14 +31,15 @@ use kijabi_net::conversation::Heard;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::auth::Auth;
 use self::logs::LogOptions;
 pub(crate) use self::rotation::rotate_logs;
-use crate::limits::{HANDSHAKE_MAX, HEADER_MAX, SERVER_CONNECTIONS_MAX};
+use self::slots::{Connection, Slots};
+use crate::limits::{HANDSHAKE_MAX, HEADER_MAX};
 use crate::pod::Shared;
 use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};
@@ -79,14 +82,13 @@ impl Bound {
     /// Serves until `shutdown`.
     pub async fn serve(self, shared: Arc<Shared>, shutdown: Shutdown) {
         let auth = Arc::new(Auth::new(self.api, shared.node.name.clone()));
-        let places = Arc::new(Semaphore::new(SERVER_CONNECTIONS_MAX));
+        let slots = Slots::new();
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else { return };
             let accepted = tokio::select! {
                 () = shutdown.wait() => return,
                 accepted = self.listener.accept() => accepted,
             };
-            let Ok((stream, _)) = accepted else {
+            let Ok((stream, peer)) = accepted else {
                 // Out of file descriptors, say: others end meanwhile.
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 continue;
@@ -95,16 +97,21 @@ impl Bound {
             let _ = set_socket_keepalive(&stream, true);
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
-            kijabi_common::tasks::spawn_until("node-server", shutdown.clone(), async move {
-                let _place = place;
+            let connection = slots.accept(peer.ip());
+            let evicted = connection.evicted.clone();
+            let serving = async move {
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;
                 let Ok(Ok(stream)) = handshake else { return };
                 let client = tls::client(stream.get_ref().1);
                 converse(stream, move |request| {
                     let (shared, auth, client) = (shared.clone(), auth.clone(), client.clone());
-                    async move { answer(&shared, &auth, client, request).await }
+                    let connection = connection.clone();
+                    async move { admit(&shared, &auth, client, &connection, request).await }
                 })
                 .await;
+            };
+            kijabi_common::tasks::spawn_isolated("node-server", shutdown.clone(), async move {
+                evicted.run_until_cancelled(serving).await;
             });
         }
     }
@@ -137,11 +144,13 @@ where
     }
 }
 
-async fn answer(
+/// Answers a request that is authorized and for which there is room.
+async fn admit(
     shared: &Arc<Shared>,
     auth: &Auth,
     client: Option<UserInfo>,
-    request: Request<Incoming>,
+    connection: &Connection,
+    mut request: Request<Incoming>,
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let parts: Vec<&str> = path.trim_start_matches('/').trim_end_matches('/').split('/').collect();
@@ -151,7 +160,35 @@ async fn answer(
     {
         return text(status, message);
     }
-    match (request.method(), parts.as_slice()) {
+    if !connection.authorize() {
+        return text(StatusCode::TOO_MANY_REQUESTS, "too many connections from this address");
+    }
+    let ["containerLogs" | "exec" | "attach" | "portForward", namespace, ..] = parts.as_slice()
+    else {
+        return answer(shared, &parts, request).await;
+    };
+    let Some(slot) = connection.stream(namespace).map(Arc::new) else {
+        let message =
+            format!("too many open logs and streams of namespace {namespace:?} on this node");
+        return text(StatusCode::TOO_MANY_REQUESTS, message);
+    };
+    // It is held by the body of a log, or by the relay of an upgraded connection.
+    request.extensions_mut().insert(slot.clone());
+    let holding = move |frame: Frame<Bytes>| {
+        let _held = &slot;
+        frame
+    };
+    answer(shared, &parts, request).await.map(|body| body.map_frame(holding).boxed())
+}
+
+async fn answer(
+    shared: &Arc<Shared>,
+    parts: &[&str],
+    request: Request<Incoming>,
+) -> Response<Body> {
+    let path = request.uri().path().to_owned();
+    let endpoint = parts.first().copied().unwrap_or_default();
+    match (request.method(), parts) {
         (&Method::GET, ["healthz"]) => text(StatusCode::OK, "ok"),
         (&Method::GET, ["pods"]) => introspection::pods(shared),
         (&Method::GET, ["configz"]) => introspection::configuration(shared),

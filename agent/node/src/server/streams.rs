@@ -164,11 +164,13 @@ async fn connect(
         return text(status, String::from_utf8_lossy(&message));
     }
     let runtime = hyper::upgrade::on(&mut answer);
+    let slot = request.extensions().get::<Arc<super::slots::Slot>>().cloned();
     let client = hyper::upgrade::on(request);
     // It ends with one of the two connections, also when the agent stops.
     kijabi_common::tasks::spawn("container-stream", async move {
         let (Ok(client), Ok(runtime)) = tokio::join!(client, runtime) else { return };
         net::relay(TokioIo::new(client), TokioIo::new(runtime)).await;
+        drop(slot);
     });
     answer.map(|_| Full::new(Bytes::new()).boxed())
 }

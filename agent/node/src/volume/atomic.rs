@@ -18,9 +18,11 @@ const DATA_NEXT: &str = "..data_tmp";
 /// Makes `folder` hold exactly `files`, readable for `group`. Does nothing if it does already.
 pub(super) fn write(folder: &Path, files: &Payload, group: Option<u32>) -> io::Result<()> {
     let found = std::fs::metadata(folder)?;
+    // The kubelet's mode, sticky on a tmpfs. Containers mount the volume read-only.
+    let mode = folder_mode(group) | 0o777 | (found.mode() & 0o1000);
     // Only if it must: whoever watches the folder is told of each change of its mode.
-    if found.mode() & 0o7777 != folder_mode(group) || group.is_some_and(|it| it != found.gid()) {
-        set_mode(folder, folder_mode(group), None, group)?;
+    if found.mode() & 0o7777 != mode || group.is_some_and(|it| it != found.gid()) {
+        set_mode(folder, mode, None, group)?;
     }
     // Only a folder of our own making is believed, whatever the link says: this runs as root.
     let current = std::fs::read_link(folder.join(DATA)).ok();
@@ -42,18 +44,20 @@ pub(super) fn write(folder: &Path, files: &Payload, group: Option<u32>) -> io::R
     outcome
 }
 
-/// Whether a name is one that [`write`] gives its folders: two dots and digits.
+/// Whether a name is one that [`write`] gives its folders: two dots and a time.
 fn is_stamp(name: &str) -> bool {
-    let digits = name.strip_prefix("..").unwrap_or_default();
-    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
+    let time = name.strip_prefix("..").unwrap_or_default();
+    time.starts_with(|it: char| it.is_ascii_digit())
+        && time.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'_' | b'.'))
 }
 
 fn unused_stamp(folder: &Path) -> String {
-    let mut stamp = kijabi_common::clock::wall_ms();
-    while folder.join(format!("..{stamp}")).symlink_metadata().is_ok() {
-        stamp += 1;
+    let time = crate::time::now().strftime("%Y_%m_%d_%H_%M_%S").to_string();
+    let mut suffix = kijabi_common::clock::wall_ms() % 1_000 * 1_000_000;
+    while folder.join(format!("..{time}.{suffix:09}")).symlink_metadata().is_ok() {
+        suffix += 1;
     }
-    format!("..{stamp}")
+    format!("..{time}.{suffix:09}")
 }
 
 /// Writes the files into the new folder `name`, then shows it in the old one's place.
@@ -115,7 +119,8 @@ fn link_names(folder: &Path, files: &Payload) -> io::Result<()> {
     }
     for entry in std::fs::read_dir(folder)?.flatten() {
         let Ok(name) = entry.file_name().into_string() else { continue };
-        if !name.starts_with("..") && !names.contains(&name) {
+        // What is no link is a mount point.
+        if !name.starts_with("..") && !names.contains(&name) && entry.path().is_symlink() {
             let _ = std::fs::remove_file(entry.path());
         }
     }
@@ -203,14 +208,16 @@ mod tests {
         write(folder, &files, None).unwrap();
         assert_eq!(stat(&folder.join("d/token")), "7:0:600");
         assert_eq!(stat(&folder.join("d/e/conf")), "0:0:640");
-        for path in ["", "d", "d/e"] {
+        assert_eq!(stat(folder), "0:0:777");
+        for path in ["d", "d/e"] {
             assert_eq!(stat(&folder.join(path)), "0:0:755", "{path:?}");
         }
         // As after an update of the agent: the same bytes, but for others to read.
         write(folder, &files, Some(9)).unwrap();
         assert_eq!(stat(&folder.join("d/token")), "7:9:640");
         assert_eq!(stat(&folder.join("d/e/conf")), "0:9:640");
-        for path in ["", "d", "d/e"] {
+        assert_eq!(stat(folder), "0:9:2777");
+        for path in ["d", "d/e"] {
             assert_eq!(stat(&folder.join(path)), "0:9:2755", "{path:?}");
         }
     }

@@ -13,6 +13,7 @@ mod huge_pages;
 pub(crate) mod image;
 pub(crate) mod local_path;
 mod mounted;
+pub(crate) mod nested;
 mod owners;
 mod ownership;
 pub mod payload;
@@ -27,6 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::Key;
 use kijabi_common::tasks::Shutdown;
 use rustix::fs::StatVfs;
@@ -150,14 +152,16 @@ impl Volumes {
         mounted: &mut Mounted,
     ) -> Result<Places, VolumeError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let from =
-            Ingredients { pod, around, source, tokens: &self.tokens, owners: Owners::of(pod) };
+        let (tokens, owners) = (&*self.tokens, Owners::of(pod));
+        let from = Ingredients { pod, around, source, tokens, owners, space: 0.into() };
         let mut places = Places::new();
         let mut failed = None;
         let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
         for volume in volumes.unwrap_or_default() {
             match self.set_up_one(&from, mounted, uid, volume).await {
                 Ok(place) => drop(places.insert(volume.name.clone(), place)),
+                // The kubelet does not mount it at all.
+                Err(_) if !is_used(pod, &volume.name) => {}
                 Err(message) => {
                     let volume = volume.name.clone();
                     failed.get_or_insert(VolumeError { volume, message });
@@ -196,12 +200,20 @@ impl Volumes {
             return huge_pages::mount(from.pod, medium, &place).map(|()| place);
         }
         if let Some(empty) = &volume.empty_dir {
-            let (empty, place) = (empty.clone(), place("empty-dir"));
+            let (mut empty, place) = (empty.clone(), place("empty-dir"));
+            // A tmpfs is no larger than the memory that the pod may use.
+            let limits = [
+                empty.size_limit.as_ref().and_then(units),
+                crate::pod::pod_limit(from.pod, "memory"),
+                Some(from.around.allocatable.1),
+            ];
+            let size = limits.into_iter().flatten().filter(|it| *it > 0).min();
+            empty.size_limit = size.map(|it| Quantity(it.to_string()));
             return blocking(move || empty_dir(&empty, place, group)).await;
         }
         let (kind, in_memory) = match volume {
             Volume { config_map: Some(_), .. } => ("configmap", false),
-            Volume { downward_api: Some(_), .. } => ("downward-api", false),
+            Volume { downward_api: Some(_), .. } => ("downward-api", true),
             Volume { secret: Some(_), .. } => ("secret", true),
             Volume { projected: Some(_), .. } => ("projected", true),
             _ => return Err(format!("{} volumes are not supported by this node", kind_of(volume))),
@@ -211,8 +223,9 @@ impl Volumes {
         blocking(move || {
             std::fs::create_dir_all(&place).map_err(|error| error.to_string())?;
             // Secrets and tokens are kept in memory: they must not reach the disk.
-            if in_memory && !is_mounted(&place) {
-                mount_tmpfs(&place, "mode=0755")?;
+            // A volume that an earlier version wrote to disk stays there: containers have it mounted.
+            if in_memory && !is_mounted(&place) && !place.join("..data").exists() {
+                mount_tmpfs(&place, "mode=1777")?;
             }
             atomic::write(&place, &files, group).map_err(|error| error.to_string())?;
             Ok(place)
@@ -264,6 +277,18 @@ impl Volumes {
     }
 }
 
+/// Whether any container of the pod refers to this volume.
+fn is_used(pod: &Pod, volume: &str) -> bool {
+    let ephemeral = crate::pod::ephemeral::ephemeral_containers(pod);
+    crate::pod_spec::all_containers(pod).chain(&ephemeral).any(|it| {
+        let mut files =
+            it.env.iter().flatten().filter_map(|it| it.value_from.as_ref()?.file_key_ref.as_ref());
+        it.volume_mounts.iter().flatten().any(|it| it.name == volume)
+            || it.volume_devices.iter().flatten().any(|it| it.name == volume)
+            || files.any(|it| it.volume_name == volume)
+    })
+}
+
 /// Runs file work where it may block.
 pub(crate) async fn blocking<T, F>(work: F) -> Result<T, String>
 where
@@ -301,10 +326,10 @@ fn empty_dir(
                 let group = group.map(|it| format!(",gid={it}")).unwrap_or_default();
                 let size = empty.size_limit.as_ref().and_then(units);
                 let size = size.map(|it| format!(",size={it}")).unwrap_or_default();
-                mount_tmpfs(&place, &format!("mode={mode:04o}{group}{size}"))?;
+                mount_tmpfs(&place, &format!("mode={:04o}{group}{size}", mode | 0o1000))?;
             }
         }
-        other => return Err(format!("emptyDir medium {other:?} is not supported by this node")),
+        other => return Err(format!("unknown storage medium {other:?}")),
     }
     Ok(place)
 }

@@ -3,6 +3,8 @@
 //!
 //! An object that says it is immutable is watched only until it has been seen. Whoever mounts it
 //! later looks anew, because it may have been deleted and made again in between.
+// Differs from Kubernetes: the number of watches is bounded. Further objects are read whenever the
+// volumes are refreshed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -16,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::api::{ObjectChanges, ObjectSource};
-use crate::limits::OBJECT_SYNC_MAX;
+use crate::api::{ApiError, ObjectChanges, ObjectSource};
+use crate::limits::{NODE_WATCHES_MAX, OBJECT_SYNC_MAX, POD_WATCHES_MAX};
 
 /// First wait before a watch that failed is opened again. A node may read an object only once the
 /// API server knows that a pod there needs it, which can be a moment later.
@@ -60,16 +62,19 @@ impl<K> Default for Shelf<K> {
 }
 
 impl<K: Send + Sync + 'static> Shelf<K> {
-    /// The object, watched from now on if it is not yet.
+    /// The object, watched from now on if it is not yet; `None` if there are too many watches.
     fn take(
         &self,
         key: Key,
         open: impl FnOnce(&str, &str) -> ObjectChanges<K>,
         is_immutable: fn(&K) -> bool,
-    ) -> Handle<K> {
+    ) -> Option<Handle<K>> {
         let mut shelf = self.0.lock();
         shelf.retain(|_, watched| watched.strong_count() > 0);
         let known = shelf.get(&key).and_then(Weak::upgrade);
+        if known.is_none() && shelf.len() >= NODE_WATCHES_MAX {
+            return None;
+        }
         let watched = known.filter(|it| !it.task.is_finished()).unwrap_or_else(|| {
             let sight = watch::Sender::new(Sight::Pending);
             let following = follow(open(&key.0, &key.1), sight.clone(), is_immutable);
@@ -78,12 +83,12 @@ impl<K: Send + Sync + 'static> Shelf<K> {
             shelf.insert(key, Arc::downgrade(&watched));
             watched
         });
-        Handle {
+        Some(Handle {
             sight: watched.sight.subscribe(),
             was_read: false,
             is_torn: false,
             _watched: watched,
-        }
+        })
     }
 }
 
@@ -169,18 +174,23 @@ impl Objects {
         let config_map = |name: String| {
             let open = |ns: &str, name: &str| source.watch_config_map(ns, name);
             let is_immutable = |it: &ConfigMap| it.immutable == Some(true);
-            let handle = self.config_maps.take(key(&name), open, is_immutable);
-            (name, handle)
+            let handle = self.config_maps.take(key(&name), open, is_immutable)?;
+            Some((name, handle))
         };
         let secret = |name: String| {
             let open = |ns: &str, name: &str| source.watch_secret(ns, name);
             let is_immutable = |it: &Secret| it.immutable == Some(true);
-            let handle = self.secrets.take(key(&name), open, is_immutable);
-            (name, handle)
+            let handle = self.secrets.take(key(&name), open, is_immutable)?;
+            Some((name, handle))
         };
         Mounted {
-            config_maps: config_maps.into_iter().map(config_map).collect(),
-            secrets: secrets.into_iter().map(secret).collect(),
+            config_maps: config_maps
+                .into_iter()
+                .take(POD_WATCHES_MAX)
+                .filter_map(config_map)
+                .collect(),
+            secrets: secrets.into_iter().take(POD_WATCHES_MAX).filter_map(secret).collect(),
+            namespace,
         }
     }
 }
@@ -207,6 +217,7 @@ fn names(pod: &Pod) -> (BTreeSet<String>, BTreeSet<String>) {
 /// The objects that one pod mounts, watched for as long as this lives.
 #[derive(Default)]
 pub(crate) struct Mounted {
+    namespace: String,
     config_maps: BTreeMap<String, Handle<ConfigMap>>,
     secrets: BTreeMap<String, Handle<Secret>>,
 }
@@ -216,18 +227,25 @@ impl Mounted {
     pub(super) async fn config_map(
         &mut self,
         name: &str,
+        source: &dyn ObjectSource,
     ) -> Result<Option<Arc<ConfigMap>>, String> {
         match self.config_maps.get_mut(name) {
             Some(handle) => handle.get("configmap").await,
-            None => Ok(None),
+            None if name.is_empty() => Ok(None),
+            None => unwatched(source.config_map(&self.namespace, name).await),
         }
     }
 
     /// A Secret, if it exists.
-    pub(super) async fn secret(&mut self, name: &str) -> Result<Option<Arc<Secret>>, String> {
+    pub(super) async fn secret(
+        &mut self,
+        name: &str,
+        source: &dyn ObjectSource,
+    ) -> Result<Option<Arc<Secret>>, String> {
         match self.secrets.get_mut(name) {
             Some(handle) => handle.get("secret").await,
-            None => Ok(None),
+            None if name.is_empty() => Ok(None),
+            None => unwatched(source.secret(&self.namespace, name).await),
         }
     }
 
@@ -243,6 +261,10 @@ impl Mounted {
     }
 }
 
+fn unwatched<K>(read: Result<Option<K>, ApiError>) -> Result<Option<Arc<K>>, String> {
+    read.map(|object| object.map(Arc::new)).map_err(|error| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -251,7 +273,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::api::ApiError;
 
     type WatchResult = Result<Option<ConfigMap>, ApiError>;
 
@@ -270,7 +291,9 @@ mod tests {
                 self.feeds.lock().push(feed);
                 changes.boxed()
             };
-            shelf.take(("n".to_owned(), "m".to_owned()), open, |it| it.immutable == Some(true))
+            shelf
+                .take(("n".to_owned(), "m".to_owned()), open, |it| it.immutable == Some(true))
+                .unwrap()
         }
 
         fn tell(&self, change: WatchResult) {
@@ -356,5 +379,19 @@ mod tests {
         assert_eq!(value(&mut handle).await, Err("no relationship found".to_owned()));
         api.tell(Ok(Some(map("now", false))));
         assert_eq!(value(&mut handle).await, Ok(Some("now".to_owned())));
+    }
+
+    #[tokio::test]
+    async fn a_node_has_a_bounded_number_of_watches() {
+        let shelf = Shelf::<ConfigMap>::default();
+        let take = |n: usize| {
+            let open = |_: &str, _: &str| futures::stream::pending().boxed();
+            shelf.take(("n".to_owned(), n.to_string()), open, |_| false)
+        };
+        let mut held: Vec<_> = (0..2 * NODE_WATCHES_MAX).filter_map(take).collect();
+        assert_eq!(held.len(), NODE_WATCHES_MAX);
+        assert!(take(0).is_some(), "an open watch is still shared");
+        held.pop();
+        assert!(take(NODE_WATCHES_MAX).is_some());
     }
 }

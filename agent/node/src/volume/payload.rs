@@ -4,9 +4,11 @@
 //! overwrite earlier ones, and an item that is listed but missing is an error unless optional.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, Volume,
+    VolumeProjection,
 };
 
 use super::mounted::Mounted;
@@ -14,10 +16,12 @@ use super::owners::Owners;
 use super::tokens::Tokens;
 use crate::api::ObjectSource;
 use crate::downward::{self, Around};
-use crate::limits::VOLUME_PAYLOAD_BYTES;
+use crate::limits::{POD_PAYLOAD_BYTES, VOLUME_PAYLOAD_BYTES};
 
 /// Mode of a file when nothing says otherwise.
 const MODE: i32 = 0o644;
+/// The least space that a file takes.
+const PAGE_BYTES: usize = 4_096;
 
 /// One file of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +44,16 @@ pub(super) struct Ingredients<'a> {
     pub(super) source: &'a dyn ObjectSource,
     pub(super) tokens: &'a Tokens,
     pub(super) owners: Owners,
+    /// Bytes that the pod's volumes have taken so far.
+    pub(super) space: AtomicUsize,
+}
+
+/// A payload in the making.
+#[derive(Default)]
+struct Files {
+    payload: Payload,
+    /// Bytes added so far, also of files that later ones replaced.
+    bytes: usize,
 }
 
 /// Gathers the files of a volume.
@@ -48,17 +62,21 @@ pub(super) async fn of_volume(
     mounted: &mut Mounted,
     volume: &Volume,
 ) -> Result<Payload, String> {
-    let mut files = Payload::new();
+    let too_much = || format!("the files of the pod's volumes exceed {POD_PAYLOAD_BYTES} bytes");
+    if from.space.load(Ordering::Relaxed) > POD_PAYLOAD_BYTES {
+        return Err(too_much());
+    }
+    let mut files = Files::default();
     if let Some(it) = &volume.config_map {
         let mode = it.default_mode.unwrap_or(MODE);
-        let map = mounted.config_map(&it.name).await?;
+        let map = mounted.config_map(&it.name, from.source).await?;
         let items = it.items.as_ref();
         let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
         add_config_map(&mut files, map.as_deref(), &wanted)?;
     } else if let Some(it) = &volume.secret {
         let mode = it.default_mode.unwrap_or(MODE);
         let name = it.secret_name.as_deref().unwrap_or_default();
-        let secret = mounted.secret(name).await?;
+        let secret = mounted.secret(name, from.source).await?;
         let items = it.items.as_ref();
         let wanted = Wanted { name, items, mode, optional: it.optional };
         add_secret(&mut files, secret.as_deref(), &wanted)?;
@@ -68,12 +86,16 @@ pub(super) async fn of_volume(
     } else if let Some(it) = &volume.projected {
         add_projected(&mut files, from, mounted, &volume.name, it).await?;
     }
-    check(&files)?;
-    Ok(files)
+    check(&files.payload)?;
+    let space: usize = files.payload.values().map(|it| it.bytes.len().max(PAGE_BYTES)).sum();
+    if from.space.fetch_add(space, Ordering::Relaxed) + space > POD_PAYLOAD_BYTES {
+        return Err(too_much());
+    }
+    Ok(files.payload)
 }
 
 async fn add_projected(
-    files: &mut Payload,
+    files: &mut Files,
     from: &Ingredients<'_>,
     mounted: &mut Mounted,
     volume: &str,
@@ -82,12 +104,12 @@ async fn add_projected(
     let mode = projected.default_mode.unwrap_or(MODE);
     for it in projected.sources.iter().flatten() {
         if let Some(it) = &it.config_map {
-            let map = mounted.config_map(&it.name).await?;
+            let map = mounted.config_map(&it.name, from.source).await?;
             let items = it.items.as_ref();
             let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
             add_config_map(files, map.as_deref(), &wanted)?;
         } else if let Some(it) = &it.secret {
-            let secret = mounted.secret(&it.name).await?;
+            let secret = mounted.secret(&it.name, from.source).await?;
             let items = it.items.as_ref();
             let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
             add_secret(files, secret.as_deref(), &wanted)?;
@@ -95,11 +117,11 @@ async fn add_projected(
             add_downward(files, from, it.items.as_deref().unwrap_or_default(), mode)?;
         } else if let Some(it) = &it.service_account_token {
             let token = from.tokens.get(from.pod, volume, it, from.source).await?;
-            insert(files, &it.path, token.into_bytes(), mode);
-            if let Some(file) = files.get_mut(&it.path) {
+            insert(files, &it.path, token.as_bytes(), mode)?;
+            if let Some(file) = files.payload.get_mut(&cleaned(&it.path)) {
                 guard(file, from.owners);
             }
-        } else {
+        } else if *it != VolumeProjection::default() {
             return Err("this kind of projected source is not supported by this node".to_owned());
         }
     }
@@ -124,7 +146,7 @@ struct Wanted<'a> {
 }
 
 fn add_config_map(
-    files: &mut Payload,
+    files: &mut Files,
     map: Option<&ConfigMap>,
     wanted: &Wanted<'_>,
 ) -> Result<(), String> {
@@ -139,7 +161,7 @@ fn add_config_map(
 }
 
 fn add_secret(
-    files: &mut Payload,
+    files: &mut Files,
     secret: Option<&Secret>,
     wanted: &Wanted<'_>,
 ) -> Result<(), String> {
@@ -151,7 +173,7 @@ fn add_secret(
 
 /// Adds an object's data; without the object, `data` says which kind there is none of.
 fn add_keys(
-    files: &mut Payload,
+    files: &mut Files,
     data: Result<BTreeMap<&String, &[u8]>, &str>,
     wanted: &Wanted<'_>,
     missing: &str,
@@ -164,14 +186,14 @@ fn add_keys(
     };
     let Some(items) = wanted.items.filter(|items| !items.is_empty()) else {
         for (key, bytes) in data {
-            insert(files, key, bytes.to_vec(), wanted.mode);
+            insert(files, key, bytes, wanted.mode)?;
         }
         return Ok(());
     };
     for item in items {
         match data.get(&item.key) {
             Some(bytes) => {
-                insert(files, &item.path, bytes.to_vec(), item.mode.unwrap_or(wanted.mode));
+                insert(files, &item.path, bytes, item.mode.unwrap_or(wanted.mode))?;
             }
             None if optional => {}
             None => return Err(format!("{missing}: {}", item.key)),
@@ -181,7 +203,7 @@ fn add_keys(
 }
 
 fn add_downward(
-    files: &mut Payload,
+    files: &mut Files,
     from: &Ingredients<'_>,
     items: &[DownwardAPIVolumeFile],
     mode: i32,
@@ -192,22 +214,32 @@ fn add_downward(
             (None, Some(selector)) => downward::resource(from.pod, from.around, selector, None)?,
             (None, None) => return Err(format!("{}: no field is named", item.path)),
         };
-        insert(files, &item.path, text.into_bytes(), item.mode.unwrap_or(mode));
+        insert(files, &item.path, text.as_bytes(), item.mode.unwrap_or(mode))?;
     }
     Ok(())
 }
 
-fn insert(files: &mut Payload, path: &str, bytes: Vec<u8>, mode: i32) {
-    files.insert(path.to_owned(), PayloadFile { bytes, mode: mode as u32 & 0o777, owner: None });
+fn insert(files: &mut Files, path: &str, bytes: &[u8], mode: i32) -> Result<(), String> {
+    // Empty files count, too: their number is what costs.
+    files.bytes += bytes.len().max(16);
+    if files.bytes > VOLUME_PAYLOAD_BYTES {
+        return Err(format!("payload is larger than {VOLUME_PAYLOAD_BYTES} bytes"));
+    }
+    let file = PayloadFile { bytes: bytes.to_vec(), mode: mode as u32 & 0o777, owner: None };
+    files.payload.insert(cleaned(path), file);
+    Ok(())
 }
 
-/// Refuses paths that would leave the volume or collide with the writer's own names, and payloads
-/// that no Kubernetes object can hold.
-fn check(files: &Payload) -> Result<(), String> {
-    let total: usize = files.values().map(|file| file.bytes.len()).sum();
-    if total > VOLUME_PAYLOAD_BYTES {
-        return Err(format!("payload of {total} bytes is larger than {VOLUME_PAYLOAD_BYTES}"));
+/// A relative path without empty parts and `.`. An absolute one stays, to be refused.
+fn cleaned(path: &str) -> String {
+    if path.starts_with('/') {
+        return path.to_owned();
     }
+    path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
+}
+
+/// Refuses paths that would leave the volume or collide with the writer's own names.
+fn check(files: &Payload) -> Result<(), String> {
     for path in files.keys() {
         if path.is_empty() || path.len() > 4_096 {
             return Err(format!("invalid path: must not be empty or too long: {path:.80}"));
@@ -231,16 +263,28 @@ mod tests {
 
     #[test]
     fn hostile_names_are_refused() {
-        for path in ["..data", "../x", "a/../../b", "/etc/passwd", "", "..2024/x", "a\0b"] {
-            let mut files = Payload::new();
-            insert(&mut files, path, Vec::new(), MODE);
-            assert!(check(&files).is_err(), "{path:?}");
+        for path in
+            ["..data", "./..data", "../x", "a/../../b", "/etc/passwd", "", "..2024/x", "a\0b"]
+        {
+            let mut files = Files::default();
+            insert(&mut files, path, &[], MODE).unwrap();
+            assert!(check(&files.payload).is_err(), "{path:?}");
         }
-        let mut files = Payload::new();
-        insert(&mut files, "a/b..c", Vec::new(), MODE);
-        assert_eq!(check(&files), Ok(()));
-        insert(&mut files, "big", vec![0; VOLUME_PAYLOAD_BYTES + 1], MODE);
-        assert!(check(&files).is_err());
+        let mut files = Files::default();
+        insert(&mut files, "a/b..c", &[], MODE).unwrap();
+        assert_eq!(check(&files.payload), Ok(()));
+    }
+
+    #[test]
+    fn many_items_of_one_key_are_refused_before_they_are_copied() {
+        let (key, value) = ("k".to_owned(), vec![0; 1 << 20]);
+        let item = |n: usize| KeyToPath { key: key.clone(), mode: None, path: n.to_string() };
+        let items = (0..200).map(item).collect();
+        let wanted = Wanted { name: "n", items: Some(&items), mode: MODE, optional: None };
+        let mut files = Files::default();
+        let added = add_keys(&mut files, Ok([(&key, value.as_slice())].into()), &wanted, "");
+        assert_eq!(added.unwrap_err(), "payload is larger than 3145728 bytes");
+        assert_eq!(files.payload.len(), 3);
     }
 
     #[test]
@@ -264,7 +308,7 @@ mod tests {
         let data: BTreeMap<&String, &[u8]> = [(&key, b"1".as_slice())].into();
         let item =
             |key: &str| KeyToPath { key: key.to_owned(), mode: None, path: "x/y".to_owned() };
-        let mut files = Payload::new();
+        let mut files = Files::default();
         let mut add = |data: Result<_, &str>, key: &str, optional| {
             let items = vec![item(key)];
             let optional = Some(optional);
@@ -277,6 +321,6 @@ mod tests {
         assert_eq!(add(Ok(data), "b", true), Ok(()));
         assert_eq!(add(Err("secret"), "a", false), Err("secret \"n\" not found".to_owned()));
         assert_eq!(add(Err("secret"), "a", true), Ok(()));
-        assert_eq!(files["x/y"].bytes, b"1");
+        assert_eq!(files.payload["x/y"].bytes, b"1");
     }
 }

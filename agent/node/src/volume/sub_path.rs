@@ -50,21 +50,18 @@ pub(crate) fn open(volume: &Path, sub_path: &str) -> Result<OwnedFd, String> {
     };
     let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(volume, folder, Mode::empty()).map_err(refuse)?;
-    let mode = rustix::fs::fstat(&root).map_err(refuse)?.st_mode & 0o2777;
+    let mode = rustix::fs::fstat(&root).map_err(refuse)?.st_mode & 0o3777;
     let beneath = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let anything = OFlags::PATH | OFlags::CLOEXEC;
     let mut path = PathBuf::from(".");
     let mut found =
         rustix::fs::openat2(&root, &path, anything, Mode::empty(), beneath).map_err(refuse)?;
-    let last = parts.len().saturating_sub(1);
-    for (index, part) in parts.into_iter().enumerate() {
+    for part in parts {
         path.push(&part);
         found = match rustix::fs::openat2(&root, &path, anything, Mode::empty(), beneath) {
             Err(rustix::io::Errno::NOENT) => {
                 // `found` is the parent, opened beneath the volume: the new folder is there, too.
-                // What the container sees is as open as the volume itself, or a user other than
-                // root could not write to it; what leads there need not be.
-                let mode = if index == last { mode } else { mode & !0o022 };
+                // It is as open as the volume itself, or a user other than root could not write to it.
                 make_folder(&found, &part, mode).map_err(refuse)?
             }
             other => other.map_err(refuse)?,
@@ -143,7 +140,7 @@ mod tests {
         chown(volume, None, Some(9)).unwrap();
         std::fs::set_permissions(volume, std::fs::Permissions::from_mode(0o2777)).unwrap();
         open(volume, "a/b").unwrap();
-        for (path, mode) in [("a", 0o2755), ("a/b", 0o2777)] {
+        for (path, mode) in [("a", 0o2777), ("a/b", 0o2777)] {
             let it = std::fs::metadata(volume.join(path)).unwrap();
             assert_eq!((it.mode() & 0o7777, it.gid()), (mode, 9), "{path}");
         }

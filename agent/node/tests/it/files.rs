@@ -105,8 +105,8 @@ async fn a_token_is_for_the_pods_user_and_group_only() {
         let wanted = format!("{token}\ntoken-of-default\n{group}\n");
         assert_eq!(world.exec(&pod, "c", script).await, wanted, "{name}");
         let folders = world.exec(&pod, "c", "busybox stat -L -c %a /all /all/d").await;
-        let folder = if context["fsGroup"].is_null() { "755" } else { "2755" };
-        assert_eq!(folders, format!("{folder}\n{folder}\n"), "{name}");
+        let wanted = if context["fsGroup"].is_null() { "1777\n755\n" } else { "3777\n2755\n" };
+        assert_eq!(folders, wanted, "{name}");
     }
     world.finish().await;
 }

@@ -123,3 +123,16 @@ async fn a_slow_api_does_not_delay_the_start_and_gets_no_outdated_status() {
     shutdown.trigger();
     running.await.unwrap();
 }
+
+#[tokio::test]
+async fn a_rejection_is_sent_until_the_api_takes_it() {
+    let (api, shutdown) = (FakeApi::new(), Shutdown::new());
+    let running = node(&api, 0, &shutdown);
+    *api.failing_patches.lock() = 2;
+    let uid = api.create(pod(1));
+    eventually("it has failed", || async { api.pod(&uid).unwrap()["status"]["phase"] == "Failed" })
+        .await;
+    assert_eq!(*api.status_patches.lock().await, 3);
+    shutdown.trigger();
+    running.await.unwrap();
+}

@@ -37,6 +37,8 @@ pub(crate) struct FakeApi {
     itself: std::sync::Weak<Self>,
     /// Counts status patches; they wait while a test holds the lock.
     pub(crate) status_patches: tokio::sync::Mutex<usize>,
+    /// How many of the next status patches fail.
+    pub(crate) failing_patches: Mutex<usize>,
 }
 
 impl FakeApi {
@@ -47,6 +49,7 @@ impl FakeApi {
             map_changes: watch::Sender::default(),
             itself: itself.clone(),
             status_patches: tokio::sync::Mutex::default(),
+            failing_patches: Mutex::default(),
         })
     }
 
@@ -244,6 +247,11 @@ impl ObjectSource for FakeApi {
         patch: Value,
     ) -> Result<String, ApiError> {
         *self.status_patches.lock().await += 1;
+        let failing = *self.failing_patches.lock();
+        if failing > 0 {
+            *self.failing_patches.lock() = failing - 1;
+            return Err(ApiError::Other("unavailable".to_owned()));
+        }
         let mut objects = self.objects.lock();
         let uid = patch["metadata"]["uid"].as_str().unwrap_or_default();
         let Some(pod) = objects.pods.get_mut(uid) else {
