@@ -93,13 +93,13 @@ def push(name, files=None, **config):
     return name
 
 
-def load(agent, name, files=None):
+def load(agent, name, files=None, **settings):
     """Imports busybox plus `files` into the containerd of the agent with this directory."""
     content = layer(_busybox() | (files or {}))
     config = {
         "architecture": lab.run("dpkg", "--print-architecture").strip(),
         "os": "linux",
-        "config": {"Labels": {"name": name}},
+        "config": {"Labels": {"name": name}, **settings},
         "rootfs": {"type": "layers", "diff_ids": [_digest(content)]},
     }
     manifest = [{"Config": "config", "RepoTags": [name], "Layers": ["layer"]}]

@@ -21,7 +21,8 @@ class PrivateNode:
 
     def __init__(self, directory, namespaces):
         self.directory, self.agent = directory, directory / "data/agent"
-        self._kijabi = ["nsenter", f"--mount={namespaces}/mnt", "kijabi", "--log=warn"]
+        self.enter = ["nsenter", f"--mount={namespaces}/mnt"]
+        self._kijabi = [*self.enter, "kijabi", "--log=warn"]
         self._process = None
 
     def spawn(self, *arguments):

@@ -1,0 +1,57 @@
+"""Where Kijabi's agent differs from the recorded kubelet on purpose. COMPATIBILITY.md has each reason."""
+
+import re
+from fnmatch import fnmatch
+
+from .session import Answer
+
+# The cases, the key of the answer, and what Kijabi shows there ("" for nothing), all with wildcards.
+KNOWN = [
+    ("resources-out-of-memory", "event.OOMKilled", "Container main ran out of memory and was killed"),
+    ("admit-wrong-*", "*", "*"),
+    ("nested-file", "*", "*"),
+    ("volume-memory-exec", "main.log", "1\n"),
+    ("volume-memory-exec", "main.state", "terminated Completed 0"),
+    ("volume-memory-exec", "phase", "Succeeded"),
+    ("volume-memory-exec", "*[yd]", "* PodCompleted"),
+    # Other words for the same thing.
+    ("*-never-[07]", "event.Killing", "Container main failed * probe"),
+    ("delete-waiting", "*Ready", "False PodFailed"),
+    ("volume-sub-path-outside", "*", '* subpath "s" not within volume path *'),
+    ("volume-projected-absent-two", "event.FailedMount", '* : secret "absent" not found'),
+    (
+        "volume-host-fileorcreate-absent-file",
+        "event.FailedMount",
+        "*/absent/file: No such file or directory*",
+    ),
+    ("env-*secret-binary", "main.state", "waiting CreateContainerError * contains invalid UTF-8"),
+    ("env-*secret-binary", "event.Failed", "Error: * contains invalid UTF-8"),
+    ("env-file-absent-key", "*", '* environment variable key "B" not found in file "env"'),
+    ("*-absent-port", "event.Unhealthy", '* errored and resulted in unknown state: port "absent" is not *'),
+    ("ready-grpc-refused", "event.Unhealthy", 'Readiness probe failed: failed to connect service "*'),
+    ("ready-http-redirect-loop", "event.Unhealthy", "Readiness probe failed: *: stopped after 10 redirects"),
+]
+
+
+def settled(answer: Answer) -> Answer:
+    """An answer without what depends on the moment at which it was taken."""
+    answer = dict(answer)
+    for key, text in list(answer.items()):
+        if key.endswith(".state") and "CrashLoopBackOff" in text:
+            name = key.removesuffix(".state")
+            answer[name] = re.sub(r"restartCount=[1-9]\d*", "restartCount=some", answer[name])
+        # The kubelet forgets the earlier runs of an ended pod when it removes their containers.
+        if key.endswith(".lastState") and answer["phase"] in ("Succeeded", "Failed"):
+            del answer[key]
+    return answer
+
+
+def differences(name: str, recorded: Answer, answer: Answer) -> list[str]:
+    """What differs from the recording and is not known to."""
+    recorded, answer, found = settled(recorded), settled(answer), []
+    for key in sorted(recorded | answer):
+        ours, theirs = answer.get(key, ""), recorded.get(key, "")
+        known = (all(map(fnmatch, (name, key, ours), patterns)) for patterns in KNOWN)
+        if ours != theirs and not any(known):
+            found.append(f"{key}: {ours!r} instead of {theirs!r}")
+    return found
