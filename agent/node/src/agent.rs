@@ -20,7 +20,7 @@ use crate::devices::Devices;
 use crate::dns::Sockets;
 use crate::events::Recorder;
 use crate::eviction::{self, Orders};
-use crate::image::{import, pause};
+use crate::image::{access, import, pause};
 use crate::limits::{PODS_MAX, PULLS_MAX};
 use crate::node::Heartbeat;
 use crate::node::host::Host;
@@ -124,6 +124,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
         kubelet_dir: config.kubelet_dir.clone(),
         cgroups: Cgroups::discover("/sys/fs/cgroup".as_ref()),
         devices: Devices::load(paths.data.join("device-plugins")),
+        pulls: access::Pulls::open(paths.data.join(access::FILE), &runtime.images().await?),
         image_mounter: Mounter {
             socket: socket.display().to_string(),
             snapshotter: snapshotter.to_owned(),

@@ -21,7 +21,8 @@ fn path() -> OsString {
     std::env::join_paths(folders).unwrap_or(own)
 }
 
-fn find(program: &str) -> Option<PathBuf> {
+/// Where a program is, if it is installed.
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let is_executable = |file: &PathBuf| file.is_file() && access(file, Access::EXEC_OK).is_ok();
     std::env::split_paths(&path()).map(|folder| folder.join(program)).find(is_executable)
 }

@@ -24,6 +24,7 @@ pub mod image;
 pub mod limits;
 mod nft;
 pub mod node;
+pub mod packages;
 pub mod pod;
 mod pod_spec;
 pub mod policies;

@@ -64,6 +64,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         }
     }
     let _ = std::fs::remove_file(paths.data.join("device-plugins"));
+    let _ = std::fs::remove_file(paths.data.join(crate::image::access::FILE));
     // What a user put into certs.d is the user's: both go only if they are empty.
     let _ = std::fs::remove_dir(&paths.certs);
     let _ = std::fs::remove_dir(&paths.data);

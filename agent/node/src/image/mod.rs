@@ -4,7 +4,10 @@
 //! know what the images are for. A newcomer's trap: two digests are in play. The layer's digest is
 //! of the compressed bytes, its `diff_id` of the uncompressed ones; containerd checks both.
 
+pub mod access;
+pub mod busybox;
 pub mod import;
+pub(crate) mod keyring;
 pub mod pause;
 pub mod reference;
 
@@ -186,6 +189,18 @@ pub(crate) fn hex_sha256(bytes: &[u8]) -> String {
         let _ = write!(hex, "{byte:02x}");
         hex
     })
+}
+
+/// Replaces a file that only its owner may read, atomically and durably.
+pub(crate) fn write_private(file: &std::path::Path, bytes: &[u8]) -> std::io::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+
+    let part = file.with_extension("part");
+    let mut options = std::fs::File::options();
+    let mut opened = options.write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+    opened.write_all(bytes)?;
+    opened.sync_data()?;
+    std::fs::rename(part, file)
 }
 
 /// The processor's name as OCI and Kubernetes spell it.

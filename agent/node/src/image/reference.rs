@@ -20,15 +20,16 @@ pub fn normalize(image: &str) -> Option<String> {
     if tag.is_some_and(|tag| !is_tag(tag)) {
         return None;
     }
-    let (host, rest) = match path.split_once('/') {
-        Some((first, rest))
-            if first.contains('.') || first.contains(':') || first == "localhost" =>
-        {
-            (first, rest.to_owned())
-        }
-        Some(_) => ("docker.io", path.to_owned()),
-        None => ("docker.io", format!("library/{path}")),
+    let is_registry = |first: &str| {
+        first == "localhost" || first.contains(|c: char| ".:".contains(c) || c.is_ascii_uppercase())
     };
+    let (host, rest) = match path.split_once('/') {
+        Some(("index.docker.io", rest)) => ("docker.io", rest),
+        Some((first, rest)) if is_registry(first) => (first, rest),
+        _ => ("docker.io", path),
+    };
+    let library = if host == "docker.io" && !rest.contains('/') { "library/" } else { "" };
+    let rest = format!("{library}{rest}");
     if !is_host(host) || rest.len() > 255 || !rest.split('/').all(is_component) {
         return None;
     }
@@ -51,20 +52,30 @@ pub fn tag(name: &str) -> Option<&str> {
     (!after.contains('/') && !before.is_empty()).then_some(after)
 }
 
+/// A name without its tag and digest.
+pub fn repository(name: &str) -> &str {
+    let name = name.split('@').next().unwrap_or(name);
+    tag(name).map_or(name, |tag| &name[..name.len() - tag.len() - 1])
+}
+
 /// Whether a pod that sets no pull policy gets `Always`: tag `latest`, or none, and no digest.
 pub fn pulls_always_by_default(image: &str) -> bool {
     !image.contains('@') && tag(image).is_none_or(|tag| tag == "latest")
 }
 
-fn is_host(host: &str) -> bool {
-    let (name, port) = host.split_once(':').map_or((host, None), |(n, p)| (n, Some(p)));
+/// Whether this is a host name or an address, with or without a port.
+pub(crate) fn is_host(host: &str) -> bool {
+    let with_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+    let (name, port) = with_port.map_or((host, None), |(n, p)| (n, Some(p)));
+    let bracketed = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+    let is_ipv6 = bracketed.is_some_and(|it| it.parse::<std::net::Ipv6Addr>().is_ok());
     let label = |label: &str| {
         !label.is_empty()
             && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    name.split('.').all(label)
+    (is_ipv6 || name.split('.').all(label))
         && port.is_none_or(|p| !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit()))
 }
 
@@ -114,6 +125,10 @@ mod tests {
             ("127.0.0.1:5000/a/b", Some("127.0.0.1:5000/a/b:latest")),
             ("registry.example/app:v1_2-x", Some("registry.example/app:v1_2-x")),
             ("my--app", Some("docker.io/library/my--app:latest")),
+            ("docker.io/nginx", Some("docker.io/library/nginx:latest")),
+            ("index.docker.io/team/app", Some("docker.io/team/app:latest")),
+            ("[fd00::1]:5000/app", Some("[fd00::1]:5000/app:latest")),
+            ("Registry/app", Some("Registry/app:latest")),
             ("", None),
             ("Nginx", None),
             ("nginx:", None),

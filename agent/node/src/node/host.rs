@@ -36,6 +36,7 @@ pub struct Host {
     pub(crate) mirrors: Mirrors,
     pub(crate) addons: Addons,
     pub(crate) image_mounter: Mounter,
+    pub(crate) pulls: crate::image::access::Pulls,
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.
     pub(crate) pods_exceed_memory: AtomicBool,

@@ -49,6 +49,9 @@ pub struct Settings {
     /// When unused images are removed.
     #[serde(flatten)]
     pub image_gc: ImageGc,
+    /// Which images on the node need a pod's own login.
+    #[serde(flatten)]
+    pub image_verification: crate::image::access::Verification,
     /// How long a machine shutdown is delayed for pods to terminate; zero disables the feature.
     #[serde(with = "go_duration")]
     pub shutdown_grace_period: Duration,

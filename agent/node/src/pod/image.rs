@@ -6,17 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, Secret};
-use serde::Deserialize;
+use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 
 use super::backoff::{Backoff, Millis};
-use super::{Failure, PodError, Shared, Waiting};
+use super::{Failure, PodError, Shared, Waiting, logins};
 use crate::events::EventType;
 use crate::eviction::plan::is_critical;
 use crate::image::reference;
 use crate::node::machine::Pressure;
-use crate::runtime::{Auth, Image};
+use crate::runtime::Image;
 use crate::volume::{Places, is_mounted};
 
 const DISK_CHECK_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
@@ -92,6 +90,13 @@ async fn ensure(
     let policy = wanted.image_pull_policy.as_deref().unwrap_or_else(|| {
         if reference::pulls_always_by_default(&named) { "Always" } else { "IfNotPresent" }
     });
+    // To a pod that may not use it, an image is not there.
+    let present = match present {
+        Some(image) if policy != "Always" && logins::may_use(shared, pod, &full, &image).await => {
+            Some(image)
+        }
+        _ => None,
+    };
     match (policy, present) {
         ("Never" | "IfNotPresent", Some(image)) => {
             let text = format!(
@@ -135,13 +140,14 @@ async fn pull(
     let _turn = shared.pulls.acquire().await;
     let begun = kijabi_common::clock::now();
     let pulled = tokio::select! {
-        pulled = pull_with_secrets(shared, pod, full) => pulled,
+        pulled = pull_with_logins(shared, pod, full) => pulled,
         () = disk_pressure(shared), if !is_critical(pod) => {
             Err("the pull was canceled because the node is low on disk space".to_owned())
         }
     };
+    shared.host.pulls.settle(shared.runtime.as_ref()).await;
     let image = match pulled {
-        Ok(()) => shared.runtime.image(full).await.ok().flatten(),
+        Ok(id) => shared.runtime.image(&id).await.ok().flatten(),
         Err(message) => {
             event(
                 EventType::Warning,
@@ -194,124 +200,31 @@ fn seconds(duration: std::time::Duration) -> String {
     if millis < 1_000 { format!("{millis}ms") } else { format!("{:.3}s", duration.as_secs_f64()) }
 }
 
-/// Tries the credentials of each matching pull secret, or none if there is none.
-async fn pull_with_secrets(shared: &Shared, pod: &Pod, full: &str) -> Result<(), String> {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let names = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_ref());
-    let mut credentials = Vec::new();
-    for reference in names.into_iter().flatten() {
-        match shared.source.secret(namespace, &reference.name).await {
-            Ok(Some(secret)) => credentials.extend(auths(&secret, full)),
-            Ok(None) => {}
-            Err(error) => return Err(error.to_string()),
-        }
-    }
-    let mut attempts: Vec<Option<&Auth>> = credentials.iter().map(Some).collect();
-    if attempts.is_empty() {
-        attempts.push(None);
-    }
-    let mut last = String::new();
-    for auth in attempts {
-        match shared.runtime.pull(full, auth).await {
-            Ok(_) => return Ok(()),
-            Err(error) => last = error.to_string(),
-        }
-    }
-    Err(last)
-}
-
-#[derive(Deserialize)]
-struct DockerConfig {
-    #[serde(default)]
-    auths: BTreeMap<String, DockerAuth>,
-}
-
-#[derive(Deserialize)]
-struct DockerAuth {
-    #[serde(default)]
-    username: String,
-    #[serde(default)]
-    password: String,
-    #[serde(default)]
-    auth: String,
-    #[serde(default, rename = "identitytoken")]
-    identity_token: String,
-    #[serde(default, rename = "registrytoken")]
-    registry_token: String,
-}
-
-/// The credentials a pull secret has for the registry of an image.
-fn auths(secret: &Secret, full: &str) -> Vec<Auth> {
-    let data = |key: &str| secret.data.as_ref().and_then(|data| data.get(key));
-    let entries: BTreeMap<String, DockerAuth> = if let Some(bytes) = data(".dockerconfigjson") {
-        serde_json::from_slice::<DockerConfig>(&bytes.0).map(|it| it.auths).unwrap_or_default()
-    } else if let Some(bytes) = data(".dockercfg") {
-        serde_json::from_slice(&bytes.0).unwrap_or_default()
+/// Tries each login that the pod has for the image, or none if it has none. Returns the image's id.
+async fn pull_with_logins(shared: &Shared, pod: &Pod, full: &str) -> Result<String, String> {
+    let logins = logins::for_pull(shared, pod, full).await?;
+    let pulls = &shared.host.pulls;
+    let unrecorded = |error: std::io::Error| format!("cannot record the pull: {error}");
+    let _running = if logins.iter().any(|login| login.secret.is_some()) {
+        let before = shared.runtime.image(full).await.map_err(|error| error.to_string())?;
+        Some(pulls.begin(full, before.as_ref()).map_err(unrecorded)?)
     } else {
-        BTreeMap::new()
+        None
     };
-    let registry = full.split('/').next().unwrap_or_default();
-    entries
-        .into_iter()
-        .filter(|(server, _)| registry_of(server) == registry)
-        .map(|(server, it)| {
-            let (username, password) = split_auth(&it);
-            Auth {
-                username,
-                password,
-                auth: String::new(),
-                server,
-                identity_token: it.identity_token,
-                registry_token: it.registry_token,
+    let attempts: Vec<_> =
+        if logins.is_empty() { vec![None] } else { logins.iter().map(Some).collect() };
+    let mut errors = Vec::new();
+    for login in attempts {
+        match shared.runtime.pull(full, login.map(|it| &it.auth)).await {
+            Ok(reference) => {
+                // Some runtimes answer with a digest reference instead of the id.
+                let image = shared.runtime.image(&reference).await.ok().flatten();
+                let id = image.map_or(reference, |image| image.id);
+                return pulls.grant(&id, full, login).map(|()| id).map_err(unrecorded);
             }
-        })
-        .collect()
-}
-
-/// The registry a key of a Docker configuration names; Docker Hub has an old name of its own.
-fn registry_of(server: &str) -> &str {
-    let host = server.trim_start_matches("https://").trim_start_matches("http://");
-    match host.split('/').next().unwrap_or_default() {
-        "index.docker.io" | "registry-1.docker.io" => "docker.io",
-        host => host,
+            Err(error) if errors.contains(&error.to_string()) => {}
+            Err(error) => errors.push(error.to_string()),
+        }
     }
-}
-
-fn split_auth(entry: &DockerAuth) -> (String, String) {
-    let decoded = base64::engine::general_purpose::STANDARD.decode(&entry.auth).ok();
-    let text = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-    match text.as_deref().and_then(|text| text.split_once(':')) {
-        Some((user, password)) => (user.to_owned(), password.trim_end_matches('\0').to_owned()),
-        None => (entry.username.clone(), entry.password.clone()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn credentials_are_picked_by_registry() {
-        let config = json!({"auths": {
-            "https://index.docker.io/v1/": {"auth": "dTpwOnE="},
-            "127.0.0.1:5000": {"username": "a", "password": "b"},
-            "other.example": {"username": "x", "password": "y"},
-        }});
-        let config = base64::engine::general_purpose::STANDARD.encode(config.to_string());
-        let secret: Secret =
-            serde_json::from_value(json!({"data": {".dockerconfigjson": config}})).unwrap();
-        let found = |image: &str| {
-            let full = reference::normalize(image).unwrap();
-            let auths = auths(&secret, &full);
-            auths
-                .into_iter()
-                .map(|it| format!("{}:{}", it.username, it.password))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(found("nginx"), ["u:p:q"]);
-        assert_eq!(found("127.0.0.1:5000/nginx"), ["a:b"]);
-        assert!(found("registry.example/nginx").is_empty());
-    }
+    Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
 }

@@ -21,6 +21,7 @@ mod hooks;
 mod http;
 mod image;
 mod known;
+mod logins;
 pub mod plan;
 mod probe;
 mod report;
