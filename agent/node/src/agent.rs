@@ -20,7 +20,7 @@ use crate::devices::Devices;
 use crate::dns::Sockets;
 use crate::events::Recorder;
 use crate::eviction::{self, Orders};
-use crate::image::{access, import, pause};
+use crate::image::{access, import, pause, preload};
 use crate::limits::{PODS_MAX, PULLS_MAX};
 use crate::node::Heartbeat;
 use crate::node::host::Host;
@@ -31,7 +31,7 @@ use crate::pod::{Known, NodeContext, Shared};
 use crate::policies::Isolation;
 use crate::proxy::{DnsServer, Proxy};
 use crate::routes::Routes;
-use crate::runtime::cri::Cri;
+use crate::runtime::cri::{Cri, socket_path};
 use crate::runtime::{Runtime, Version};
 use crate::server::{Bound, rotate_logs};
 use crate::services::Directory;
@@ -126,7 +126,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
         devices: Devices::load(paths.data.join("device-plugins")),
         pulls: access::Pulls::open(paths.data.join(access::FILE), &runtime.images().await?),
         image_mounter: Mounter {
-            socket: socket.display().to_string(),
+            socket: socket_path(socket).display().to_string(),
             snapshotter: snapshotter.to_owned(),
         },
         ..Host::default()
@@ -326,6 +326,9 @@ async fn watch_runtime(paths: Paths, shutdown: Shutdown) {
             () = shutdown.wait() => return,
             () = tokio::time::sleep(RUNTIME_LOOK_EVERY) => {}
         }
+        if let Err(error) = containerd::log::rotate(&paths.log_file()) {
+            tracing::warn!(%error, "containerd's log was not rotated");
+        }
         if containerd::running(&paths).is_none() {
             match containerd::ensure(&paths).await {
                 Ok(_) => tracing::warn!("containerd was gone and was started again"),
@@ -361,17 +364,22 @@ async fn network(
 }
 
 async fn runtime(config: &Config, paths: &Paths) -> Result<Arc<dyn Runtime>, Error> {
-    if let Some(endpoint) = &config.runtime_endpoint {
-        let runtime = Cri::connect(endpoint);
+    let socket = socket_path(config.runtime_endpoint.as_ref().unwrap_or(&paths.socket));
+    let runtime = Cri::connect(&socket);
+    if config.runtime_endpoint.is_some() {
         runtime.version().await?;
-        return Ok(Arc::new(runtime));
+    } else {
+        containerd::external_cni::select(paths, config.cni.as_ref())?;
+        let start = containerd::ensure(paths).await?;
+        tracing::info!(?start, socket = %socket.display(), "containerd runs");
+        if runtime.image(pause::NAME).await?.is_none() {
+            import::import(&socket, &pause::build()?).await?;
+        }
     }
-    containerd::external_cni::select(paths, config.cni.as_ref())?;
-    let start = containerd::ensure(paths).await?;
-    let runtime = Cri::connect(&paths.socket);
-    tracing::info!(?start, socket = %paths.socket.display(), "containerd runs");
-    if runtime.image(pause::NAME).await?.is_none() {
-        import::import(&paths.socket, &pause::build()?).await?;
+    for controller in crate::missing_controllers("/sys/fs/cgroup".as_ref()) {
+        tracing::warn!(controller, "a cgroup controller is missing, and its limits do not work");
     }
+    preload::preload(&paths.data, &socket).await;
+    crate::pod_logs::VAR_LOG.adopt(&paths.logs, &runtime).await;
     Ok(Arc::new(runtime))
 }

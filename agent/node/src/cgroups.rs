@@ -83,6 +83,12 @@ impl Cgroups {
     }
 }
 
+/// The controllers that pods' limits need and that are not mounted below `mount`.
+pub fn missing_controllers(mount: &Path) -> Vec<&'static str> {
+    let found = Cgroups::discover(mount).0;
+    ["cpu", "memory", "pids"].into_iter().filter(|name| !found.contains_key(name)).collect()
+}
+
 impl Hierarchy {
     fn create(&self, controller: &str, group: &str) -> io::Result<PathBuf> {
         let mut directory = self.root.clone();
@@ -138,6 +144,7 @@ mod tests {
         assert_eq!(read("cpu/n/pod/cpu.shares"), "1024");
         assert_eq!(read("cpu/n/pod/cpu.cfs_quota_us"), "-1");
         assert!(!mount.path().join("memory").exists());
+        assert_eq!(missing_controllers(mount.path()), ["memory", "pids"]);
 
         std::fs::write(mount.path().join("cgroup.controllers"), "cpuset cpu memory\n").unwrap();
         Cgroups::discover(mount.path()).apply("/n/pod", &limits).unwrap();

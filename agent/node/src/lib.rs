@@ -26,6 +26,7 @@ mod nft;
 pub mod node;
 pub mod packages;
 pub mod pod;
+mod pod_logs;
 mod pod_spec;
 pub mod policies;
 mod proxy;
@@ -48,6 +49,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::Taint;
 
 pub use agent::run;
+pub use cgroups::missing_controllers;
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;

@@ -122,7 +122,7 @@ pub const SUB_PATH_PARTS_MAX: usize = 64;
 pub const CONTAINERD_START_MAX: Duration = Duration::from_secs(30);
 /// Time for one call to the runtime that does not wait for a container.
 pub const RUNTIME_CALL_MAX: Duration = Duration::from_secs(120);
-/// Time for one image pull.
+/// Time that an image pull may go without progress, and time for importing an archive at the start.
 pub const PULL_MAX: Duration = Duration::from_secs(900);
 /// Bytes of the runtime's refusal to serve a conversation that are passed on.
 pub const STREAM_REFUSAL_BYTES_MAX: usize = 64 * 1024;

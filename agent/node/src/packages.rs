@@ -47,6 +47,11 @@ macro_rules! commands {
     };
 }
 
+/// Whether the agent would find this program.
+pub fn is_installed(program: &str) -> bool {
+    find(program).is_some()
+}
+
 impl Package {
     /// The command that installs it on this machine.
     pub fn hint(self) -> &'static str {
@@ -75,6 +80,6 @@ impl Package {
             Self::TimeZones => commands!("tzdata", "tzdata", "timezone", "tzdata", "tzdata"),
             Self::Certificates => commands!("ca-certificates"),
         };
-        commands[MANAGERS.iter().position(|manager| find(manager).is_some()).unwrap_or(0)]
+        commands[MANAGERS.iter().position(|manager| is_installed(manager)).unwrap_or(0)]
     }
 }

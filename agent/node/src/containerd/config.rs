@@ -5,16 +5,74 @@
 
 use std::path::{Path, PathBuf};
 
+use toml::{Table, Value};
+
 use super::Paths;
+use super::extra::{CRI, merge, nested};
+use super::version::Version;
 use crate::Error;
-use crate::image::pause;
+use crate::image::registries::Registries;
+use crate::image::{hex_sha256, pause};
 use crate::node::machine::has_sys_resource;
+use crate::packages::Package;
 
-/// The folders where CNI plugins are looked for: Debian's, then the upstream one.
-const CNI_FOLDERS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
+/// Where CNI plugins are looked for: the places of Debian, upstream, and Fedora, SUSE and Alpine.
+const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+/// The plugins that the built-in pod network needs.
+const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
+/// The variables that containerd reads once, when it starts.
+const VARIABLES: [&str; 8] = [
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
 
-/// The configuration, version 2, which containerd 1.6, 1.7 and 2 read.
-pub(super) fn containerd_toml(paths: &Paths) -> Result<String, Error> {
+/// The configuration, version 2, which containerd 1.6, 1.7 and 2 read. Its head names containerd's
+/// version and environment, so that a change of either counts as a change of the configuration.
+pub(super) fn containerd_toml(
+    paths: &Paths,
+    version: &Version,
+    registries: &Registries,
+    extra: Table,
+) -> Result<String, Error> {
+    let invalid = |error| Error::Config(format!("containerd's configuration: {error}"));
+    let mut all = base(paths)?.parse::<Table>().map_err(|error| invalid(error.to_string()))?;
+    let mut set = |keys: &[&str], value: Value| merge(&mut all, nested(keys, value));
+    if version.is_2_or_later() {
+        // The transfer service unpacks for overlayfs only, and reads one directory of hosts.
+        set(&["plugins", "io.containerd.cri.v1.images", "use_local_image_pull"], true.into());
+        // The usual socket belongs to the machine's own containerd.
+        let socket = paths.containerd.join("nri.sock").display().to_string();
+        set(&["plugins", "io.containerd.nri.v1.nri", "socket_path"], socket.into());
+    }
+    for (host, login) in &registries.logins {
+        for (key, text) in [
+            ("username", &login.username),
+            ("password", &login.password),
+            ("identitytoken", &login.identity_token),
+        ] {
+            set(&["plugins", CRI, "registry", "configs", host, "auth", key], text.as_str().into());
+        }
+    }
+    merge(&mut all, extra);
+    let environment = hex_sha256(format!("{:?}", VARIABLES.map(std::env::var_os)).as_bytes());
+    Ok(format!(
+        "# Written by kijabi at each start. Put your own settings into /etc/kijabi/containerd.toml.\n\
+         # {}\n# environment {environment}\n{}",
+        version.0,
+        toml::to_string(&all).map_err(|error| invalid(error.to_string()))?
+    ))
+}
+
+fn base(paths: &Paths) -> Result<String, Error> {
+    let own_hosts = paths.generated_hosts();
+    let hosts =
+        format!("{}:{}:/etc/containerd/certs.d", paths.certs.display(), own_hosts.display());
     let quoted = |path: &Path| serde_json::Value::from(path.to_string_lossy()).to_string();
     let snapshotter = snapshotter(&paths.data);
     let (cni_bin, cni_conf) = match super::external_cni::selected(paths) {
@@ -22,10 +80,10 @@ pub(super) fn containerd_toml(paths: &Paths) -> Result<String, Error> {
         None => (cni_folder()?, paths.cni_conf.clone()),
     };
     Ok(format!(
-        r#"# Written by kijabi at each start; changes here are lost.
-version = 2
+        r#"version = 2
 root = {root}
 state = {state}
+required_plugins = ["{CRI}"]
 disabled_plugins = [
   "io.containerd.snapshotter.v1.aufs",
   "io.containerd.snapshotter.v1.btrfs",
@@ -72,17 +130,17 @@ disabled_plugins = [
         restrict = !has_sys_resource(),
         cni_bin = quoted(&cni_bin),
         cni_conf = quoted(&cni_conf),
-        certs = quoted(&paths.certs),
+        certs = quoted(Path::new(&hosts)),
     ))
 }
 
-fn cni_folder() -> Result<PathBuf, Error> {
-    CNI_FOLDERS.iter().map(PathBuf::from).find(|dir| dir.join("bridge").exists()).ok_or(
-        Error::Missing {
-            program: "the CNI plugin 'bridge'",
-            hint: "apt-get install containernetworking-plugins",
-        },
-    )
+/// The first directory that has all of the CNI plugins.
+pub fn cni_folder() -> Result<PathBuf, Error> {
+    let has_all = |dir: &PathBuf| CNI_PLUGINS.iter().all(|plugin| dir.join(plugin).exists());
+    CNI_FOLDERS.iter().map(PathBuf::from).find(has_all).ok_or_else(|| Error::Missing {
+        program: "the set of CNI plugins (bridge, host-local, loopback, portmap)",
+        hint: Package::Cni.hint(),
+    })
 }
 
 /// overlayfs where the kernel has it and the folder does not itself lie on an overlay.

@@ -6,8 +6,12 @@
 
 pub mod config;
 pub mod external_cni;
+pub mod extra;
+pub(crate) mod log;
 pub mod network;
+pub mod registries;
 pub mod teardown;
+pub(crate) mod version;
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -16,20 +20,30 @@ use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal};
 
+use self::version::Version;
 use crate::Error;
-use crate::image::hex_sha256;
+use crate::image::{hex_sha256, write_private};
 use crate::limits::CONTAINERD_START_MAX;
+use crate::packages::Package;
 
-/// What a node needs beside this program, and the Debian package that has it.
-const PROGRAMS: [(&str, &str); 7] = [
-    ("containerd", "apt-get install containerd"),
-    ("containerd-shim-runc-v2", "apt-get install containerd"),
-    ("ctr", "apt-get install containerd"),
-    ("runc", "apt-get install runc"),
-    ("nft", "apt-get install nftables"),
-    ("ip", "apt-get install iproute2"),
-    ("setsid", "apt-get install util-linux"),
+/// What a node needs beside this program.
+const PROGRAMS: [(&str, Package); 7] = [
+    ("containerd", Package::Containerd),
+    ("containerd-shim-runc-v2", Package::Containerd),
+    ("ctr", Package::Containerd),
+    ("runc", Package::Runc),
+    ("nft", Package::Nftables),
+    ("ip", Package::Iproute),
+    ("setsid", Package::UtilLinux),
 ];
+
+/// Where settings are that outlive the agent's directory.
+const SETTINGS: &str = "/etc/kijabi";
+
+/// The programs without which a node cannot run its own containerd, and that are not installed.
+pub fn missing_programs() -> impl Iterator<Item = (&'static str, Package)> {
+    PROGRAMS.into_iter().filter(|(program, _)| crate::command::find(program).is_none())
+}
 
 /// Where everything of one agent is.
 #[derive(Clone, Debug)]
@@ -119,6 +133,16 @@ impl Paths {
             .unwrap_or_else(|| self.containerd.join("state"))
     }
 
+    /// The administrator's file of this name, in the agent's directory or else in `/etc/kijabi`.
+    pub fn setting(&self, name: &str) -> Option<PathBuf> {
+        [self.data.join(name), Path::new(SETTINGS).join(name)].into_iter().find(|it| it.exists())
+    }
+
+    /// The `hosts.toml` files that are made from `registries.yaml`.
+    fn generated_hosts(&self) -> PathBuf {
+        self.containerd.join("hosts.d")
+    }
+
     fn config_file(&self) -> PathBuf {
         self.containerd.join("config.toml")
     }
@@ -147,16 +171,30 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::Config("a node agent that runs containers must run as root".to_owned()));
     }
-    for (program, hint) in PROGRAMS {
-        crate::command::require(program, hint)?;
+    if let Some((program, package)) = missing_programs().next() {
+        return Err(Error::Missing { program, hint: package.hint() });
     }
     for folder in [&paths.containerd, &paths.cni_conf, &paths.certs, &paths.pods, &paths.logs] {
         std::fs::create_dir_all(folder).map_err(Error::file(folder))?;
     }
     // The snapshotter is chosen by the file systems that the kernel lists, and this is often a module.
     let _ = crate::command::command("modprobe").args(["--quiet", "overlay"]).status().await;
-    place_state(paths).await?;
-    let wanted = config::containerd_toml(paths)?;
+    let version = Version::of("containerd").await?;
+    place_state(paths, &version)?;
+    let registries = registries::apply(paths)?;
+    let with = |extra| config::containerd_toml(paths, &version, &registries, extra);
+    if let Some(file) = paths.setting(extra::FILE) {
+        let started = async { run_with(paths, with(extra::read(&file)?)?).await };
+        match started.await {
+            Ok(start) => return Ok(start),
+            Err(error) => tracing::error!(%error, "containerd runs without {}", file.display()),
+        }
+    }
+    run_with(paths, with(toml::Table::new())?).await
+}
+
+/// Adopts the running containerd if it has this configuration, and else replaces it.
+async fn run_with(paths: &Paths, wanted: String) -> Result<Start, Error> {
     let file = paths.config_file();
     let unchanged = std::fs::read_to_string(&file).is_ok_and(|old| old == wanted);
     if let Some(process) = running(paths) {
@@ -165,21 +203,16 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
         }
         stop(process).await;
     }
-    std::fs::write(&file, wanted).map_err(Error::file(&file))?;
+    write_private(&file, wanted.as_bytes()).map_err(Error::file(&file))?;
     start(paths).await?;
     Ok(Start::Started)
 }
 
 /// Gives a new containerd 2 its state directory in `/run`. It can run pods in user namespaces, and
 /// their root user could not reach its root file system through the private data directory.
-async fn place_state(paths: &Paths) -> Result<(), Error> {
+fn place_state(paths: &Paths, version: &Version) -> Result<(), Error> {
     use std::os::unix::fs::PermissionsExt as _;
-    if paths.state().exists() {
-        return Ok(());
-    }
-    let output = crate::command::command("containerd").arg("--version").output().await;
-    let version = output.map_err(Error::file("containerd"))?.stdout;
-    if String::from_utf8_lossy(&version).contains("containerd/v2") {
+    if version.is_2_or_later() && !paths.state().exists() {
         let state = paths.outside_state();
         std::fs::create_dir(&state)
             .and_then(|()| std::fs::set_permissions(&state, std::fs::Permissions::from_mode(0o711)))
@@ -214,7 +247,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
         .stdout(log)
         .stderr(errors);
     let mut child = with_huge_pages(|| command.spawn())
-        .map_err(|_| Error::Missing { program: "setsid", hint: "apt-get install util-linux" })?;
+        .map_err(|_| Error::Missing { program: "setsid", hint: Package::UtilLinux.hint() })?;
     let pid = child.id().unwrap_or_default();
     let pid_file = paths.pid_file();
     std::fs::write(&pid_file, format!("{pid}\n")).map_err(Error::file(&pid_file))?;

@@ -22,8 +22,10 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     let containerd_was_here = paths.containerd.exists();
     if containerd_was_here {
         // The runtime itself gives addresses and port mappings back, so it is started if need be.
-        match super::ensure(&paths).await {
-            Ok(_) => remove_pods(&paths).await,
+        let runs = running(&paths).is_some() && Cri::connect(&paths.socket).version().await.is_ok();
+        let started = if runs { Ok(()) } else { super::ensure(&paths).await.map(drop) };
+        match started {
+            Ok(()) => remove_pods(&paths).await,
             Err(error) => tracing::warn!(%error, "pods are removed without containerd's help"),
         }
         if let Some(process) = running(&paths) {
@@ -54,6 +56,9 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         remove_host_port_chains("ip6tables").await;
     }
     remove_cgroups(&paths.cgroup());
+    for entry in std::fs::read_dir(&paths.logs).into_iter().flatten().flatten() {
+        crate::pod_logs::VAR_LOG.remove(&entry.path());
+    }
     for folder in ["containerd", "cni", "pods", "log"] {
         let folder = paths.data.join(folder);
         match std::fs::remove_dir_all(&folder) {
@@ -63,8 +68,9 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
             _ => {}
         }
     }
-    let _ = std::fs::remove_file(paths.data.join("device-plugins"));
-    let _ = std::fs::remove_file(paths.data.join(crate::image::access::FILE));
+    for file in ["device-plugins", crate::image::access::FILE, crate::image::preload::RECORD] {
+        let _ = std::fs::remove_file(paths.data.join(file));
+    }
     // What a user put into certs.d is the user's: both go only if they are empty.
     let _ = std::fs::remove_dir(&paths.certs);
     let _ = std::fs::remove_dir(&paths.data);

@@ -9,7 +9,9 @@ pub mod busybox;
 pub mod import;
 pub(crate) mod keyring;
 pub mod pause;
+pub(crate) mod preload;
 pub mod reference;
+pub mod registries;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -195,6 +197,9 @@ pub(crate) fn hex_sha256(bytes: &[u8]) -> String {
 pub(crate) fn write_private(file: &std::path::Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
 
+    if std::fs::read(file).is_ok_and(|old| old == bytes) {
+        return Ok(());
+    }
     let part = file.with_extension("part");
     let mut options = std::fs::File::options();
     let mut opened = options.write(true).create(true).truncate(true).mode(0o600).open(&part)?;

@@ -12,6 +12,7 @@ use super::plan::{self, SyncStep};
 use super::worker::Worker;
 use super::{Failure, PodError, Waiting, ephemeral, files, image, spec};
 use crate::events::EventType;
+use crate::pod_logs::VAR_LOG;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Observed, RunState, SandboxSpec};
 
@@ -91,6 +92,7 @@ impl Worker {
         let (Some(volumes), Some(run)) = (&self.shared.volumes, run) else { return };
         let folder =
             volumes.log_folder(&pod.namespace().unwrap_or_default(), &pod.name_any(), &self.uid);
+        VAR_LOG.unlink(&folder, &run.name, run.attempt);
         for entry in std::fs::read_dir(folder.join(&run.name)).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(&format!("{}.log", run.attempt)) {
                 let _ = std::fs::remove_file(entry.path());
@@ -127,7 +129,8 @@ impl Worker {
             self.shared.events.pod(pod, EventType::Warning, "DNSConfigForming", warning);
         }
         if !spec.log_dir.is_empty() {
-            std::fs::create_dir_all(&spec.log_dir)
+            VAR_LOG
+                .create(spec.log_dir.as_ref())
                 .map_err(|error| PodError::new("CreatePodSandboxError", error.to_string()))?;
         }
         let made = async {
@@ -296,7 +299,9 @@ impl Worker {
         sandbox_spec.sharing = spec.sharing;
         if !sandbox_spec.log_dir.is_empty() {
             let folder = std::path::Path::new(&sandbox_spec.log_dir).join(&wanted.name);
-            std::fs::create_dir_all(&folder)
+            VAR_LOG
+                .create(sandbox_spec.log_dir.as_ref())
+                .and_then(|()| std::fs::create_dir_all(&folder))
                 .map_err(|error| PodError::new("CreateContainerError", error.to_string()))?;
         }
         let runtime = self.shared.runtime.clone();
@@ -313,6 +318,7 @@ impl Worker {
             .start_container(&id)
             .await
             .map_err(|error| PodError::new("RunContainerError", error.text()))?;
+        VAR_LOG.link(sandbox_spec.log_dir.as_ref(), &wanted.name, attempt, &id);
         event("Started", "Container started");
         let mut updates = self.updates.clone();
         let hook = tokio::select! {

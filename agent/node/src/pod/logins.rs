@@ -63,7 +63,7 @@ fn of_node(shared: &Shared) -> Vec<Login> {
     if !file.exists() {
         return Vec::new();
     }
-    let text = std::fs::read_to_string(&file).map_err(|error| error.to_string());
+    let text = kijabi_common::config_text::read(&file).map_err(|error| error.to_string());
     text.and_then(|text| keyring::of_config(text.as_bytes())).unwrap_or_else(|error| {
         tracing::error!(file = %file.display(), error, "the node's registry logins are not used");
         Vec::new()

@@ -5,7 +5,7 @@
 //! itself, so a restarted containerd needs no new client.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -16,9 +16,9 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{
     Auth, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord, Resources,
-    Result, Runtime, RuntimeError, SandboxSpec, Version, convert, label, stream,
+    Result, Runtime, RuntimeError, SandboxSpec, Version, convert, label, progress, stream,
 };
-use crate::limits::{PULL_MAX, RUNTIME_CALL_MAX};
+use crate::limits::RUNTIME_CALL_MAX;
 use crate::stats::disk::DiskUse;
 
 /// A CRI runtime. Clones share the connection.
@@ -26,12 +26,19 @@ use crate::stats::disk::DiskUse;
 pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
+    channel: Channel,
+}
+
+/// The path of an endpoint that may be written as the kubelet's: `unix:///run/crio/crio.sock`.
+pub fn socket_path(endpoint: &Path) -> PathBuf {
+    let path = endpoint.to_str().and_then(|text| text.strip_prefix("unix://"));
+    path.map_or(endpoint, Path::new).to_owned()
 }
 
 impl Cri {
     /// A client of the runtime behind this socket. Connects at the first call.
     pub fn connect(socket: &Path) -> Self {
-        let socket = socket.to_owned();
+        let socket = socket_path(socket);
         let connector = tower::service_fn(move |_: Uri| {
             let socket = socket.clone();
             async move { tokio::net::UnixStream::connect(socket).await.map(TokioIo::new) }
@@ -43,8 +50,21 @@ impl Cri {
         Self {
             runtime: RuntimeServiceClient::new(channel.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
-            images: ImageServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX),
+            images: ImageServiceClient::new(channel.clone())
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            channel,
         }
+    }
+
+    /// The snapshotter that holds the images, if the runtime is containerd.
+    pub(crate) async fn snapshotter(&self) -> Result<Option<String>> {
+        let mut client = self.images.clone();
+        let answer =
+            call(RUNTIME_CALL_MAX, client.image_fs_info(v1::ImageFsInfoRequest {})).await?;
+        let mut places = answer.image_filesystems.into_iter().filter_map(|it| it.fs_id);
+        let name =
+            |path: &str| Some(path.rsplit_once("/io.containerd.snapshotter.v1.")?.1.to_owned());
+        Ok(places.find_map(|it| name(&it.mountpoint)))
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
@@ -116,6 +136,13 @@ fn go_code(code: tonic::Code) -> &'static str {
     }
 }
 
+/// Whether containerd's default handler would refuse the agent's cgroup paths.
+fn uses_systemd_cgroups(config: &str) -> bool {
+    let config: serde_json::Value = serde_json::from_str(config).unwrap_or_default();
+    let name = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
+    config["containerd"]["runtimes"][name]["options"]["SystemdCgroup"] == true
+}
+
 /// Gone already is as good as done.
 fn done(result: Result<()>) -> Result<()> {
     match result {
@@ -135,9 +162,14 @@ impl Runtime for Cri {
 
     async fn health(&self) -> Result<Health> {
         let mut client = self.runtime.clone();
-        let request = v1::StatusRequest { verbose: false };
+        let request = v1::StatusRequest { verbose: true };
         let answer = call(Duration::from_secs(10), client.status(request)).await?;
-        Ok(convert::health(&answer.status.unwrap_or_default()))
+        let mut health = convert::health(&answer.status.unwrap_or_default());
+        if answer.info.get("config").is_some_and(|config| uses_systemd_cgroups(config)) {
+            let text = "the systemd cgroup driver is not supported: set SystemdCgroup = false";
+            health.runtime.get_or_insert_with(|| text.to_owned());
+        }
+        Ok(health)
     }
 
     async fn features(&self) -> Result<Features> {
@@ -314,7 +346,10 @@ impl Runtime for Cri {
             sandbox_config: None,
         };
         let mut client = self.images.clone();
-        Ok(call(PULL_MAX, client.pull_image(request)).await?.image_ref)
+        tokio::select! {
+            answer = call(Duration::MAX, client.pull_image(request)) => Ok(answer?.image_ref),
+            () = progress::stalled(&self.channel) => Err(RuntimeError::Timeout),
+        }
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {

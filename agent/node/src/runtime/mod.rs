@@ -7,6 +7,7 @@
 mod convert;
 pub mod cri;
 pub mod memory;
+mod progress;
 mod spec;
 pub mod stream;
 

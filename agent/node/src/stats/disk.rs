@@ -101,7 +101,7 @@ pub(super) async fn measure(shared: &Shared) -> Disks {
 
 /// The folders in a folder, each counted on its own, but for those in memory.
 fn each(folder: &Path) -> BTreeMap<String, DiskUse> {
-    let Ok(device) = std::fs::symlink_metadata(folder).map(|it| it.dev()) else {
+    let Ok(device) = std::fs::metadata(folder).map(|it| it.dev()) else {
         return BTreeMap::new();
     };
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();

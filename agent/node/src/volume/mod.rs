@@ -273,7 +273,7 @@ impl Volumes {
 
     /// Deletes a pod's logs.
     pub fn remove_logs(&self, namespace: &str, name: &str, uid: &str) {
-        let _ = std::fs::remove_dir_all(self.log_folder(namespace, name, uid));
+        crate::pod_logs::VAR_LOG.remove(&self.log_folder(namespace, name, uid));
     }
 }
 

@@ -1,0 +1,82 @@
+//! The administrator's own settings for containerd, from `containerd.toml`.
+//!
+//! They are merged here, key by key: containerd 1's `imports` would replace a plug-in's whole section.
+
+use std::path::Path;
+
+use toml::{Table, Value};
+
+use crate::Error;
+
+/// The file's name in the agent's directory or in `/etc/kijabi`.
+pub const FILE: &str = "containerd.toml";
+/// The CRI plug-in's section in a configuration of version 2.
+pub(super) const CRI: &str = "io.containerd.grpc.v1.cri";
+/// Where version 3 has the keys of that section that concern runtimes.
+const CRI_RUNTIME: &str = "io.containerd.cri.v1.runtime";
+
+/// Reads the settings. The error names the file and the place in it.
+pub fn read(file: &Path) -> Result<Table, Error> {
+    let text = kijabi_common::config_text::read(file).map_err(Error::file(file))?;
+    parse(&text).map_err(|error| Error::Config(format!("{}: {error}", file.display())))
+}
+
+fn parse(text: &str) -> Result<Table, String> {
+    let mut table: Table = text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        format!("line {}: {}", before.matches('\n').count() + 1, error.message())
+    })?;
+    table.remove("version");
+    let has_address = table.get("grpc").is_some_and(|grpc| grpc.get("address").is_some());
+    if has_address || table.contains_key("root") || table.contains_key("state") {
+        return Err("root, state and grpc.address cannot be changed".to_owned());
+    }
+    if let Some(Value::Table(plugins)) = table.get_mut("plugins")
+        && let Some(runtime) = plugins.remove(CRI_RUNTIME)
+    {
+        merge(plugins, nested(&[CRI], runtime));
+    }
+    Ok(table)
+}
+
+/// A table that has `value` at this path of keys.
+pub(super) fn nested(keys: &[&str], value: Value) -> Table {
+    match keys {
+        [] => Table::new(),
+        [key] => Table::from_iter([((*key).to_owned(), value)]),
+        [key, rest @ ..] => nested(&[key], Value::Table(nested(rest, value))),
+    }
+}
+
+/// Lays `more` over `base`. Tables are merged; any other value replaces the old one.
+pub(super) fn merge(base: &mut Table, more: Table) {
+    for (key, value) in more {
+        match (base.get_mut(&key), value) {
+            (Some(Value::Table(base)), Value::Table(more)) => merge(base, more),
+            (_, value) => drop(base.insert(key, value)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handler_of_either_version_joins_the_others() {
+        let handler = |section: &str, name: &str| {
+            parse(&format!("[plugins.'{section}'.containerd.runtimes.{name}]\na = 1")).unwrap()
+        };
+        let mut all = handler(CRI, "runc");
+        merge(&mut all, handler(CRI, "gvisor"));
+        merge(&mut all, handler(CRI_RUNTIME, "nvidia"));
+        let runtimes = all["plugins"][CRI]["containerd"]["runtimes"].as_table().unwrap();
+        assert_eq!(runtimes.keys().collect::<Vec<_>>(), ["gvisor", "nvidia", "runc"]);
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        assert!(parse("a = 1\nb = = 2").unwrap_err().starts_with("line 2: "));
+        assert!(parse("[grpc]\naddress = '/x'").unwrap_err().contains("cannot be changed"));
+    }
+}
