@@ -1,0 +1,125 @@
+"""What a release promises to later ones: its commands, flags, routes and metrics, and its stored data."""
+
+import base64
+import json
+import os
+import re
+import shutil
+import subprocess
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from .lab import ROOT
+from .servers import Servers, free_port
+from .wait import eventually
+
+DATA = Path(__file__).parent.parent / "upgrade" / "data"
+LEASE = 7
+# Their help lists no commands in the usual form.
+STORE_COMMANDS = ["store member", "store gateway", "store grpc-proxy"]
+STORE_ROUTES = ["/health", "/livez", "/readyz", "/version", "/metrics", "/debug/vars"]
+
+
+def command_line(command: str = "") -> set[str]:
+    """A command, its flags and all below it, as `--help` shows them."""
+    shown = subprocess.run(["kijabi", *command.split(), "--help"], capture_output=True, text=True, check=True)
+    name = f"kijabi {command}".strip()
+    found = {name}
+    for short, flag in re.findall(r"^ {2,6}(?:(-\w), )?(--[a-z][\w-]*)", shown.stdout, re.M):
+        found |= {f"{name} {it}" for it in (short, flag) if it}
+    listed = re.search(r"^Commands:\n((?:  .*\n)+)", shown.stdout, re.M)
+    below = [f"{command} {it}" for it in re.findall(r"^  (\S+)", listed[1] if listed else "", re.M)]
+    for it in STORE_COMMANDS if command == " store" else below:
+        if not it.endswith(" help"):
+            found |= {" ".join(line.split()) for line in command_line(it)}
+    return found
+
+
+def metric_names(text: str) -> list[str]:
+    return re.findall(r"^# TYPE (\S+)", text, re.M)
+
+
+def served(servers: Servers) -> set[str]:
+    """The routes and metrics of a store and an API server that have just started."""
+    (url,) = store = servers.store()
+    api = servers.apiserver(store=store)
+    found = {f"apiserver route {path}" for path in api.request("GET", "/").json()["paths"]}
+    found |= {f"apiserver metric {name}" for name in metric_names(api.request("GET", "/metrics").text)}
+    found |= {f"store route {path}" for path in STORE_ROUTES if fetch(url + path)}
+    return found | {f"store metric {name}" for name in metric_names(fetch(url + "/metrics"))}
+
+
+def fetch(url: str, body: bytes | None = None) -> str:
+    with urllib.request.urlopen(url, body, timeout=30) as response:
+        return response.read().decode()
+
+
+def b64(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+class Member:
+    """A store member on a given data directory, asked through the JSON gateway."""
+
+    def __init__(self, servers: Servers, directory: Path, *flags: str) -> None:
+        self.url = f"http://127.0.0.1:{free_port()}"
+        urls = [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
+        urls.append(f"--listen-peer-urls=http://127.0.0.1:{free_port()}")
+        command = ["kijabi", "store", "--log-level=error", f"--data-dir={directory}", *urls, *flags]
+        self.process = servers.spawn(*command)
+
+        def serves() -> str:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"the member ended with {self.process.returncode}")
+            return fetch(self.url + "/health")
+
+        eventually(serves)
+
+    def ask(self, path: str, **request: Any) -> dict[str, Any]:
+        return json.loads(fetch(f"{self.url}/v3/{path}", json.dumps(request).encode()))
+
+    def contents(self) -> dict[str, Any]:
+        """All that clients can see, with hashes standing for the values."""
+        everything = {"key": b64("\0"), "range_end": b64("\0"), "keys_only": True}
+        now = self.ask("kv/range", **everything)
+        lease = self.ask("lease/timetolive", ID=LEASE, keys=True)
+        return {
+            "revision": now["header"]["revision"],
+            "keys": now["kvs"],
+            "keys at revision 30": self.ask("kv/range", revision=30, **everything)["kvs"],
+            "hash": self.ask("maintenance/hashkv")["hash"],
+            "lease": [lease["grantedTTL"], sorted(lease["keys"])],
+            "roles of the user": self.ask("auth/user/get", name="reader")["roles"],
+            "permissions": self.ask("auth/role/get", role="readers")["perm"],
+        }
+
+
+class Master:
+    """A lab of its own with one master, which goes with `servers`."""
+
+    def __init__(self, servers: Servers, *init_flags: str) -> None:
+        name = servers.directory.name
+        self.data = servers.directory / name / "m-k8s" / "data"
+        program = str(shutil.which("kijabi"))
+        self._variables = {
+            "KIJABI_LAB": name,
+            "KIJABI_LAB_DATA": str(servers.directory),
+            "KIJABI_BINARY": program,
+        }
+        servers.callback(self.lab, "destroy")
+        self.lab("up", "--workers", "0", "--", *init_flags)
+
+    def lab(self, *arguments: str) -> str:
+        command = [ROOT / "scripts/lab.sh", *arguments]
+        done = subprocess.run(
+            command, env=os.environ | self._variables, capture_output=True, text=True, timeout=240
+        )
+        assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    def kijabi(self, *arguments: str) -> str:
+        return self.lab("exec", "m-k8s", "kijabi", *arguments, f"--data-dir={self.data}")
+
+    def kubectl(self, *arguments: str) -> str:
+        return self.lab("exec", "m-k8s", "kubectl", f"--kubeconfig={self.data}/admin.conf", *arguments)

@@ -1,0 +1,68 @@
+"""Records what later builds must keep, with the program that KIJABI_BINARY names.
+
+Usage: scripts/cluster-tests.sh tool record_release NAME
+"""
+
+import json
+import lzma
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+from harness.released import DATA, LEASE, Master, Member, b64, command_line, served
+from harness.servers import Servers, stop
+
+
+def fill(member: Member) -> None:
+    member.ask("lease/grant", ID=LEASE, TTL=100_000_000)
+    member.ask("auth/role/add", name="readers")
+    member.ask("auth/role/grant", name="readers", perm={"key": b64("k"), "range_end": b64("l")})
+    member.ask("auth/user/add", name="reader", options={"no_password": True})
+    member.ask("auth/user/grant", user="reader", role="readers")
+    for number in range(60):
+        lease = LEASE if number % 7 == 0 else 0
+        member.ask("kv/put", key=b64(f"k{number % 12}"), value=b64(f"v{number}"), lease=lease)
+    member.ask("kv/put", key=b64("large"), value=b64("x" * 400_000))
+    member.ask("kv/compaction", revision=20, physical=True)
+
+
+def record_store(servers: Servers, folder: Path) -> None:
+    directory, backup = servers.directory / "store", servers.directory / "backup"
+    member = Member(servers, directory, "--snapshot-count=25")
+    fill(member)
+    stop(member.process)
+    # What follows is only in the Raft log.
+    member = Member(servers, directory)
+    member.ask("kv/deleterange", key=b64("k1"), range_end=b64("k2"))
+    member.ask("kv/txn", success=[{"request_put": {"key": b64(key), "value": b64(key)}} for key in "ab"])
+    subprocess.run(["kijabi", "backup", "save", backup, "--endpoints", member.url], check=True)
+    (folder / "store.json").write_text(json.dumps(member.contents(), sort_keys=True) + "\n")
+    stop(member.process)
+    (folder / "store-backup.xz").write_bytes(lzma.compress(backup.read_bytes()))
+    with tarfile.open(folder / "store-directory.tar.xz", "w:xz") as archive:
+        # RocksDB's text logs name the machine that ran it.
+        archive.add(directory, "store", filter=lambda it: None if "/LOG" in it.name else it)
+
+
+def record_cluster(servers: Servers, folder: Path) -> None:
+    master = Master(servers, "--secrets-encryption", "--apiserver-cert-extra-sans=api.example.com")
+    master.kubectl("create", "secret", "generic", "kept", "--from-literal=word=sesame")
+    backup = servers.directory / "cluster.tar"
+    master.kijabi("backup", "cluster", str(backup))
+    (folder / "cluster-backup.tar.xz").write_bytes(lzma.compress(backup.read_bytes()))
+    (folder / "machine.yaml").write_text((master.data / "machine.yaml").read_text())
+
+
+def main() -> None:
+    folder = DATA / sys.argv[1]
+    folder.mkdir(parents=True, exist_ok=True)
+    with Servers() as servers:
+        record_store(servers, folder)
+        record_cluster(servers, folder)
+        (folder / "command-line.txt").write_text("\n".join(sorted(command_line())) + "\n")
+        (folder / "served.txt").write_text("\n".join(sorted(served(servers))) + "\n")
+
+
+if __name__ == "__main__":
+    main()
