@@ -128,6 +128,7 @@ impl ApiServer {
             service_address: IpAddr::V4(service_address),
             dns_address: config.service_cidr.dns_address(),
             hostname: config.hostname.clone(),
+            defaults: config.cluster_defaults,
             done: Arc::default(),
         };
         let definitions = Definitions::new(backend.registry.clone(), loopback.clone());

@@ -13,6 +13,19 @@ use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
 use crate::storage::{StoreOverride, StoreTls};
 
+/// When a server creates what Kijabi's clusters have beyond Kubernetes' own bootstrap objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClusterDefaults {
+    /// At its start: the Service `kube-dns`, the StorageClass `local-path`, and the roles of Kijabi's
+    /// node agents and of joining machines.
+    #[default]
+    Always,
+    /// The roles at its start, the Service and the StorageClass once a controller manager has run.
+    Auto,
+    /// Never, as kube-apiserver.
+    Never,
+}
+
 /// The settings of one API server.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -70,6 +83,8 @@ pub struct Config {
     pub encryption_provider_config: Option<PathBuf>,
     /// Whether that file is read again when it changes.
     pub encryption_provider_config_reloads: bool,
+    /// What it creates beyond Kubernetes' bootstrap objects.
+    pub cluster_defaults: ClusterDefaults,
 }
 
 impl Default for Config {
@@ -100,6 +115,7 @@ impl Default for Config {
             audit: AuditConfig::default(),
             encryption_provider_config: None,
             encryption_provider_config_reloads: false,
+            cluster_defaults: ClusterDefaults::default(),
         }
     }
 }

@@ -4,12 +4,14 @@
 //! its own store, server and folder, so none can see another's objects.
 
 mod aggregation;
+mod bootstrap;
 mod conversion;
 mod custom;
 mod expressions;
 mod hook_server;
 mod joining;
 mod kubeadm;
+mod nodes;
 mod policies;
 mod rbac;
 mod security;
@@ -161,25 +163,6 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         panic!("{target} is not as wanted within 15 s, but {last:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_or_a_foreign_certificate_sees_health_only() {
-    let cluster = Cluster::start(|_| {}).await;
-    let foreign_folder = tempfile::tempdir().unwrap();
-    let foreign = Pki::ensure(foreign_folder.path(), &PkiOptions::default()).unwrap();
-    let pair = foreign.client("kubernetes-admin", Some("system:masters")).unwrap();
-    let foreign = Client::new(&cluster.server, Some(&pair));
-
-    assert_eq!(cluster.admin().get("/api/v1/namespaces").await.0, 200);
-    let (code, status) = cluster.stranger().get("/api/v1/namespaces").await;
-    assert_eq!((code, &status["message"]), (401, &json!("Unauthorized")));
-    assert_eq!(foreign.get("/api/v1/namespaces").await.0, 401);
-    let nonsense = cluster.stranger().with_token("nonsense");
-    assert_eq!(nonsense.get("/api/v1/namespaces").await.0, 401);
-    for open in ["/healthz", "/livez", "/readyz", "/version"] {
-        assert_eq!(cluster.stranger().get(open).await.0, 200, "{open}");
     }
 }
 

@@ -4,10 +4,12 @@
 //! A newcomer's trap: `livez` must not fail because the store is slow to come up for good reasons
 //! elsewhere; what only says "not yet" belongs to `readyz` alone.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use futures::future::BoxFuture;
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use crate::exchange::{self, Response};
 use crate::request::Query;
@@ -30,7 +32,19 @@ impl std::fmt::Debug for Check {
 
 /// All checks, in the order they are shown.
 #[derive(Debug, Default)]
-pub struct Health(Vec<Check>);
+pub struct Health {
+    checks: Vec<Check>,
+    /// By check and endpoint.
+    tallies: Mutex<BTreeMap<(&'static str, &'static str), Tally>>,
+}
+
+/// What became of one check at one endpoint.
+#[derive(Debug, Default)]
+struct Tally {
+    is_well: bool,
+    successes: u64,
+    errors: u64,
+}
 
 impl Health {
     /// Health by `checks`, after the two that hold whenever there is an answer at all.
@@ -42,19 +56,52 @@ impl Health {
         };
         let mut all = vec![always("ping"), always("log")];
         all.extend(checks);
-        Self(all)
+        Self { checks: all, tallies: Mutex::default() }
+    }
+
+    async fn run(&self, check: &Check, endpoint: &'static str) -> Result<(), String> {
+        let outcome = (check.run)().await;
+        let mut tallies = self.tallies.lock();
+        let tally = tallies.entry((check.name, endpoint)).or_default();
+        tally.is_well = outcome.is_ok();
+        *if tally.is_well { &mut tally.successes } else { &mut tally.errors } += 1;
+        outcome
+    }
+
+    /// The text of `/metrics/slis`: the last result of each check that was asked, and how often.
+    pub fn slis(&self) -> String {
+        let mut last = "# HELP kubernetes_healthcheck Result of the last run of a health check.\n\
+                        # TYPE kubernetes_healthcheck gauge\n"
+            .to_owned();
+        let mut total = "# HELP kubernetes_healthchecks_total Runs of a health check by result.\n\
+                         # TYPE kubernetes_healthchecks_total counter\n"
+            .to_owned();
+        for ((name, endpoint), tally) in &*self.tallies.lock() {
+            let well = u8::from(tally.is_well);
+            writeln!(last, "kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {well}")
+                .expect("a String takes all");
+            for (status, runs) in [("error", tally.errors), ("success", tally.successes)] {
+                if runs > 0 {
+                    let labels = format!("name={name:?},status={status:?},type={endpoint:?}");
+                    writeln!(total, "kubernetes_healthchecks_total{{{labels}}} {runs}")
+                        .expect("a String takes all");
+                }
+            }
+        }
+        last + &total
     }
 
     /// The answer at `path`, if it is a health path.
     pub async fn answer(&self, path: &str, query: &Query) -> Option<Response> {
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
-        let endpoint = parts.next().filter(|e| matches!(*e, "healthz" | "livez" | "readyz"))?;
+        let endpoint = parts.next()?;
+        let endpoint = ["healthz", "livez", "readyz"].into_iter().find(|one| *one == endpoint)?;
         let asked = |check: &&Check| check.live || endpoint == "readyz";
         match parts.next() {
             None => Some(self.all(endpoint, query, asked).await),
             Some(name) => {
-                let check = self.0.iter().filter(asked).find(|check| check.name == name)?;
-                Some(match (check.run)().await {
+                let check = self.checks.iter().filter(asked).find(|check| check.name == name)?;
+                Some(match self.run(check, endpoint).await {
                     Ok(()) => exchange::text(StatusCode::OK, "ok"),
                     Err(why) => {
                         tracing::warn!(check = name, why, "health check failed");
@@ -68,18 +115,18 @@ impl Health {
 
     async fn all(
         &self,
-        endpoint: &str,
+        endpoint: &'static str,
         query: &Query,
         asked: impl Fn(&&Check) -> bool,
     ) -> Response {
         let mut excluded: Vec<&str> = query.all("exclude").collect();
         let (mut report, mut failed) = (String::new(), Vec::new());
-        for check in self.0.iter().filter(asked) {
+        for check in self.checks.iter().filter(asked) {
             let name = check.name;
             let line = if let Some(at) = excluded.iter().position(|one| *one == name) {
                 excluded.swap_remove(at);
                 format!("[+]{name} excluded: ok")
-            } else if let Err(why) = (check.run)().await {
+            } else if let Err(why) = self.run(check, endpoint).await {
                 tracing::warn!(check = name, why, "health check failed");
                 failed.push(name);
                 format!("[-]{name} failed: reason withheld")

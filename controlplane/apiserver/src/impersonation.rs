@@ -189,6 +189,9 @@ mod tests {
             error.to_string(),
             r#"users "alice" is forbidden: User "bob" cannot impersonate resource "users" in API group "" at the cluster scope"#
         );
+        let invalid = [("Impersonate-User", "system:serviceaccount:g:X_")];
+        let error = act(&["devs"], &invalid).await.unwrap_err().to_string();
+        assert!(error.contains(r#"cannot impersonate resource "users""#), "{error}");
         let error = act(&["system:masters"], &[("Impersonate-Group", "x")]).await.unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -55,6 +55,6 @@ pub mod user;
 pub mod version;
 
 pub use apiserver::{ApiServer, StartError};
-pub use config::{Config, Ipv4Cidr};
+pub use config::{ClusterDefaults, Config, Ipv4Cidr};
 pub use kijabi_pki as pki;
 pub use pki::{Pki, PkiOptions};

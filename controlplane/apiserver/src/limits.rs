@@ -116,3 +116,9 @@ pub const PENDING_WRITES_MAX: usize = 256;
 pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
 /// A JSON list is sent in pieces of about this size. Only a filter such as gzip collects it whole.
 pub const LIST_PIECE_BYTES: usize = 56 * 1024;
+/// Longest grace period that counts toward a deletionTimestamp: 292 years, the longest duration in Go.
+pub const GRACE_SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
+/// Longest life of a watch, whatever its client asks for: a year.
+pub const WATCH_SECONDS_MAX: u64 = 365 * 24 * 3_600;
+/// Redirects that one request to a webhook or an OIDC issuer follows.
+pub const REDIRECTS_MAX: usize = 10;

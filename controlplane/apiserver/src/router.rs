@@ -113,6 +113,11 @@ impl Router {
                 "text/plain; version=0.0.4; charset=utf-8",
                 self.metrics.render(),
             )),
+            "/metrics/slis" => Some(exchange::with_type(
+                StatusCode::OK,
+                "text/plain; version=0.0.4; charset=utf-8",
+                self.health.slis(),
+            )),
             _ if path.starts_with("/api") => {
                 self.discovery.answer(&apis, path, headers).await.unwrap_or_else(failed)
             }
@@ -132,7 +137,8 @@ impl Router {
         let mut paths = Discovery::paths(apis);
         let others = ["/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz"];
         paths.extend(others.map(str::to_owned));
-        let others = ["/.well-known/openid-configuration", "/openid/v1/jwks", "/version"];
+        let others =
+            ["/.well-known/openid-configuration", "/metrics/slis", "/openid/v1/jwks", "/version"];
         paths.extend(others.map(str::to_owned));
         paths.sort_unstable();
         json!({ "paths": paths })

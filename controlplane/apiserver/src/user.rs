@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_meta::name::{dns1123_label, dns1123_subdomain};
+
 /// The user of a request without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
 /// The group of requests without credentials.
@@ -73,8 +75,8 @@ impl User {
     /// Namespace and name of the service account this user is, if it is one.
     pub fn service_account(&self) -> Option<(&str, &str)> {
         let (namespace, name) = self.name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
-        let plain = !namespace.is_empty() && !name.is_empty() && !name.contains(':');
-        plain.then_some((namespace, name))
+        let is_valid = dns1123_label(namespace).is_empty() && dns1123_subdomain(name).is_empty();
+        is_valid.then_some((namespace, name))
     }
 }
 

@@ -56,9 +56,9 @@ impl Escalation {
     }
 
     async fn judge_role(&self, attributes: &Attributes<'_>, role: &Value) -> Result<(), ApiError> {
-        // What a request to create names is the collection.
+        // A POST names the collection; a PUT or an apply that creates names the role.
         let is_new = attributes.operation == Operation::Create;
-        let name = if is_new { "" } else { attributes.name };
+        let name = if is_new { attributes.path_name } else { attributes.name };
         if self.may(attributes, "escalate", attributes.kind.plural, name).await? {
             return Ok(());
         }

@@ -12,7 +12,9 @@ mod expressions;
 mod ingress_class;
 mod limit_ranger;
 pub mod matching;
+pub(crate) mod mirror_pod;
 mod namespace_lifecycle;
+mod node_audience;
 mod node_restriction;
 mod optional;
 mod passes;
@@ -93,6 +95,8 @@ pub struct Attributes<'a> {
     pub namespace: &'a str,
     /// The name; empty on a create with generateName.
     pub name: &'a str,
+    /// The name in the request's path; empty on a POST to a collection.
+    pub path_name: &'a str,
     /// The stored object, on update and delete.
     pub old: Option<&'a Value>,
     /// Whether nothing will be stored.
@@ -116,6 +120,7 @@ impl<'a> Attributes<'a> {
             subresource: "",
             namespace: "",
             name: "",
+            path_name: "",
             old: None,
             dry_run: false,
             options: &NO_OPTIONS,
@@ -266,7 +271,7 @@ impl Chain {
             Box::new(namespace_lifecycle::NamespaceLifecycle::new(objects.clone())),
             Box::new(limit_ranger::LimitRanger::new(policies.limits.clone(), objects.clone())),
             Box::new(service_account::ServiceAccount::new(objects.clone())),
-            Box::new(node_restriction::NodeRestriction::new(objects.clone())),
+            Box::new(node_restriction::NodeRestriction::new(objects.clone(), authorizer.clone())),
             Box::new(tolerations::TaintNodesByCondition),
             Box::new(pod_security::PodSecurity::new(policies.security.clone(), objects.clone())),
             Box::new(priority::Priority::new(policies.priorities.clone(), objects.clone())),

@@ -6,15 +6,21 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
+use kijabi_credentials::CertificateRequest;
 use serde_json::Value;
 
-use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
-use crate::authz::names_another_object;
-use crate::status::ApiError;
+use super::mirror_pod::{self, MIRROR};
+use super::{Attributes, ObjectAt, Objects, Operation, Plugin, node_audience};
+use crate::authz::Authorizer;
+use crate::status::{ApiError, GroupResource};
 use crate::user::NODES;
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
+/// The signers whose certificates name a node.
+const NODE_SIGNERS: [&str; 2] =
+    ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
 const LEASES: &str = "kube-node-lease";
 /// Labels below Kubernetes' domains that an agent may set on its node.
 const NODE_LABELS: [&str; 12] = [
@@ -36,11 +42,26 @@ const NODE_LABEL_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes
 /// The plugin.
 pub(super) struct NodeRestriction {
     objects: Arc<dyn Objects>,
+    authorizer: Authorizer,
 }
 
 impl NodeRestriction {
-    pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects }
+    pub(super) fn new(objects: Arc<dyn Objects>, authorizer: Authorizer) -> Self {
+        Self { objects, authorizer }
+    }
+
+    /// A mirror pod's owner must be the Node as it is now, not an earlier one of that name.
+    async fn check_owner(&self, attributes: &Attributes<'_>, pod: &Value) -> Result<(), ApiError> {
+        let Some(name) = attributes.user.node() else { return Ok(()) };
+        let at = ObjectAt { group: "", plural: "nodes", namespace: "", name };
+        let missing = || ApiError::not_found(GroupResource::new("", "nodes"), name);
+        let node = self.objects.get_live(at).await?.ok_or_else(missing)?;
+        let (given, own) =
+            (&pod["metadata"]["ownerReferences"][0]["uid"], &node["metadata"]["uid"]);
+        if given == own {
+            return Ok(());
+        }
+        Err(attributes.forbidden(&format!("node {name} UID mismatch: expected {given} got {own}")))
     }
 
     /// An eviction names a pod that is not part of the request.
@@ -73,9 +94,17 @@ impl Plugin for NodeRestriction {
         object: &'a mut Value,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         let checked = check(attributes, Some(object));
-        let is_eviction = (attributes.kind.plural, attributes.subresource) == ("pods", "eviction");
-        if checked.is_ok() && is_eviction {
-            return Box::pin(self.check_eviction(attributes));
+        let is_create = attributes.operation == Operation::Create;
+        if checked.is_ok() && is_create && attributes.user.node().is_some() {
+            match (attributes.kind.group, attributes.kind.plural, attributes.subresource) {
+                ("", "pods", "eviction") => return Box::pin(self.check_eviction(attributes)),
+                ("", "pods", "") => return Box::pin(self.check_owner(attributes, object)),
+                ("", "serviceaccounts", "token") => {
+                    let (objects, authorizer) = (&*self.objects, &self.authorizer);
+                    return Box::pin(node_audience::check(objects, authorizer, attributes, object));
+                }
+                _ => {}
+            }
         }
         Box::pin(std::future::ready(checked))
     }
@@ -99,12 +128,31 @@ fn check(attributes: &Attributes<'_>, object: Option<&Value>) -> Result<(), ApiE
             let why = "can only create ResourceSlice with the same NodeName as the requesting node";
             (!is_on(object, node)).then(|| why.to_owned())
         }
+        ("certificates.k8s.io", "certificatesigningrequests")
+            if attributes.operation == Operation::Create =>
+        {
+            object.and_then(|request| certificate_request(node, &request["spec"]))
+        }
         ("storage.k8s.io", "csinodes") => (name_of(attributes, object) != Some(node)).then(|| {
             "can only access CSINode with the same name as the requesting node".to_owned()
         }),
         _ => None,
     };
     refused.map_or(Ok(()), |why| Err(attributes.forbidden(&why)))
+}
+
+/// A node asks for node certificates in its own name only. The signer checks the rest.
+fn certificate_request(node: &str, spec: &Value) -> Option<String> {
+    if !NODE_SIGNERS.iter().any(|signer| spec["signerName"] == *signer) {
+        return None;
+    }
+    let pem = STANDARD.decode(spec["request"].as_str().unwrap_or_default()).unwrap_or_default();
+    let own = format!("system:node:{node}");
+    match CertificateRequest::parse(&pem) {
+        Ok(request) if request.common_name() == own => None,
+        Ok(_) => Some(format!("can only create a node CSR with CN={own}")),
+        Err(error) => Some(format!("unable to parse csr: {error}")),
+    }
 }
 
 fn name_of<'a>(attributes: &Attributes<'a>, object: Option<&'a Value>) -> Option<&'a str> {
@@ -148,9 +196,9 @@ fn pod(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Optio
                 return Some(own("update pod status for pods"));
             }
             let (old, new) = (attributes.old?, object?);
-            // The node authorizer trusts this field.
-            let field = "resourceClaimStatuses";
-            if !same(&old["status"][field], &new["status"][field]) {
+            // The node authorizer trusts these fields.
+            let fields = ["resourceClaimStatuses", "extendedResourceClaimStatus"];
+            if fields.iter().any(|field| !same(&old["status"][field], &new["status"][field])) {
                 return Some(format!("node {node:?} cannot update resource claim statuses"));
             }
             (!same(&old["metadata"]["labels"], &new["metadata"]["labels"]))
@@ -166,7 +214,7 @@ fn pod(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Optio
 }
 
 fn created_pod(node: &str, pod: &Value) -> Option<String> {
-    if pod["metadata"]["annotations"][MIRROR].is_null() {
+    if !mirror_pod::is_mirror(pod) {
         return Some(format!(
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
         ));
@@ -176,16 +224,10 @@ fn created_pod(node: &str, pod: &Value) -> Option<String> {
             "node {node:?} can only create pods with spec.nodeName set to itself"
         ));
     }
-    let owners = pod["metadata"]["ownerReferences"].as_array();
-    for owner in owners.into_iter().flatten() {
-        let is_self = owner["kind"] == "Node" && owner["name"] == node;
-        if !is_self {
-            return Some(format!(
-                "node {node:?} can only create pods with an owner reference set to itself"
-            ));
-        }
+    if let Some(why) = mirror_pod::wrong_owner(pod, node) {
+        return Some(format!("node {node:?} {why}"));
     }
-    names_another_object(&pod["spec"])
+    mirror_pod::referenced(&pod["spec"])
         .map(|what| format!("node {node:?} can not create pods that reference {what}"))
 }
 
@@ -198,6 +240,11 @@ fn own_node(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> 
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
     }
     let new = object?;
+    let source = &new["spec"]["configSource"];
+    if !source.is_null() && attributes.old.is_none_or(|old| old["spec"]["configSource"] != *source)
+    {
+        return Some(format!("node {node:?} is not allowed to set a new non-nil configSource"));
+    }
     let labels = |node: Option<&Value>| {
         node.and_then(|node| node["metadata"]["labels"].as_object().cloned()).unwrap_or_default()
     };

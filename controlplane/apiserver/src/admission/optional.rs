@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::{Attributes, Plugin};
+use crate::objects::items;
 use crate::status::ApiError;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -20,10 +21,6 @@ struct AlwaysPullImages;
 
 /// Refuses new `externalIPs`, with which a Service can intercept traffic (CVE-2020-8554).
 struct DenyServiceExternalIps;
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
 
 fn images(pod: &Value) -> impl Iterator<Item = &Value> {
     CONTAINER_LISTS.into_iter().flat_map(|list| items(&pod["spec"][list])).map(|one| &one["image"])

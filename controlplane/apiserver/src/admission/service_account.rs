@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use kijabi_common::rng;
 use serde_json::{Value, json};
 
+use super::mirror_pod::{is_mirror, references_secret};
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::status::ApiError;
 
@@ -18,7 +19,6 @@ const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// An hour and what a node may take to renew it.
 const TOKEN_SECONDS: i64 = 3_607;
-const MIRROR: &str = "kubernetes.io/config.mirror";
 /// How often and how long apart the default account is looked for.
 const DEFAULT_TRIES: u32 = 10;
 const DEFAULT_PAUSE: Duration = Duration::from_millis(100);
@@ -56,7 +56,7 @@ impl ServiceAccount {
         attributes: &Attributes<'_>,
         pod: &mut Value,
     ) -> Result<(), ApiError> {
-        if !pod["metadata"]["annotations"][MIRROR].is_null() {
+        if is_mirror(pod) {
             return Ok(());
         }
         let asked = pod["spec"]["serviceAccountName"].as_str().unwrap_or_default();
@@ -123,12 +123,15 @@ impl Plugin for ServiceAccount {
 
 /// A mirror pod stands for a file of a node; it must not be a way to a token.
 fn check_mirror(attributes: &Attributes<'_>, pod: &Value) -> Result<(), ApiError> {
-    if pod["metadata"]["annotations"][MIRROR].is_null() {
+    if !is_mirror(pod) {
         return Ok(());
     }
     let has_account = pod["spec"]["serviceAccountName"].as_str().is_some_and(|n| !n.is_empty());
     if has_account {
         return Err(attributes.forbidden("a mirror pod may not reference service accounts"));
+    }
+    if references_secret(&pod["spec"]) {
+        return Err(attributes.forbidden("a mirror pod may not reference secrets"));
     }
     let has_token = pod["spec"]["volumes"].as_array().into_iter().flatten().any(|volume| {
         let sources = volume["projected"]["sources"].as_array();

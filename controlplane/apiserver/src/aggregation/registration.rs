@@ -102,7 +102,9 @@ impl Registration {
 /// The objects of what is served, by name.
 fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
-    for kind in kinds.kinds().iter().filter(|kind| kind.group != GROUP) {
+    // The name for resource metrics stays free: metrics-server and prometheus-adapter create it.
+    for kind in kinds.kinds().iter().filter(|kind| ![GROUP, "metrics.k8s.io"].contains(&kind.group))
+    {
         let (group, version) = (kind.group, kind.version);
         let name = format!("{version}.{group}");
         let is_custom = kind.custom.is_some();

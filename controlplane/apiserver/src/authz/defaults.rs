@@ -26,6 +26,12 @@ pub(crate) fn objects() -> Vec<Value> {
     all
 }
 
+/// Whether an object of the policy is one that kube-apiserver does not create.
+pub(crate) fn is_extra(object: &Value) -> bool {
+    let name = name(object);
+    name.contains("kijabi") || name.starts_with("kubeadm:") || name == "kube-proxy"
+}
+
 fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
 }

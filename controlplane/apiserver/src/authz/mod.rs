@@ -11,8 +11,6 @@ pub(crate) mod view;
 
 use std::sync::Arc;
 
-pub(crate) use node::names_another_object;
-
 use serde_json::{Value, json};
 
 use self::rule::{Asked, Rule};

@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 
+use crate::admission::mirror_pod::is_mirror;
 use crate::objects::{ObjectAt, Objects};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
@@ -30,7 +31,10 @@ pub(super) async fn is_related(
             owns_pod(objects, node, info).await?
         }
         ("", "pods") if is_read => selects_node(info, node),
-        ("", what @ ("secrets" | "configmaps" | "serviceaccounts" | CLAIMS)) if is_read => {
+        ("", what @ ("serviceaccounts" | CLAIMS)) if is_read => {
+            info.verb == "get" && uses(objects, node, info, what).await?
+        }
+        ("", what @ ("secrets" | "configmaps")) if is_read => {
             !info.name.is_empty()
                 && (uses(objects, node, info, what).await?
                     || what == "secrets" && needs_secret(objects, node, info).await?)
@@ -171,7 +175,8 @@ async fn is_used(
     name: &str,
 ) -> Result<bool, ApiError> {
     let pods = objects.pods_on(node, namespace).await?;
-    Ok(pods.iter().any(|pod| refers_to(pod, what, name)))
+    // The node wrote its mirror pods itself: they give it no right.
+    Ok(pods.iter().any(|pod| !is_mirror(pod) && refers_to(pod, what, name)))
 }
 
 /// Whether a pod refers to the secret, config map, service account or claim `name`.
@@ -219,50 +224,6 @@ fn refers_to(pod: &Value, what: &str, name: &str) -> bool {
         })
     });
     by_volume || by_pull || by_env
-}
-
-/// What kind of other object a pod spec refers to, if any.
-pub(crate) fn names_another_object(spec: &Value) -> Option<&'static str> {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    if spec["serviceAccountName"].as_str().is_some_and(|name| !name.is_empty()) {
-        return Some("a service account");
-    }
-    if !list(&spec["imagePullSecrets"]).is_empty() {
-        return Some("secrets");
-    }
-    if !list(&spec["resourceClaims"]).is_empty() {
-        return Some("resourceclaims");
-    }
-    for volume in list(&spec["volumes"]) {
-        let projected = list(&volume["projected"]["sources"]);
-        for source in std::iter::once(&volume).chain(projected.iter()) {
-            for (field, what) in [
-                ("secret", "secrets"),
-                ("configMap", "configmaps"),
-                ("persistentVolumeClaim", "persistentvolumeclaims"),
-                ("serviceAccountToken", "service account tokens"),
-            ] {
-                if !source[field].is_null() {
-                    return Some(what);
-                }
-            }
-        }
-    }
-    for field in ["containers", "initContainers", "ephemeralContainers"] {
-        for container in list(&spec[field]) {
-            let values = list(&container["env"]).into_iter().map(|env| env["valueFrom"].clone());
-            for source in values.chain(list(&container["envFrom"])) {
-                let is = |keys: [&str; 2]| keys.iter().any(|key| !source[*key].is_null());
-                if is(["secretKeyRef", "secretRef"]) {
-                    return Some("secrets");
-                }
-                if is(["configMapKeyRef", "configMapRef"]) {
-                    return Some("configmaps");
-                }
-            }
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -376,6 +337,19 @@ mod tests {
             let info = RequestInfo::parse(&method, &path, query.as_deref()).unwrap();
             let related = is_related(&objects, node, &info).await.unwrap();
             assert_eq!(related, Some(expected), "{method} {path} {query:?} {node}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stored_mirror_pod_gives_no_right() {
+        let info =
+            RequestInfo::parse(&Method::GET, "/api/v1/namespaces/g/secrets/s", None).unwrap();
+        for (annotation, allowed) in [("other", true), ("kubernetes.io/config.mirror", false)] {
+            let objects = Fixture::new(vec![json!({"kind": "pods",
+                "metadata": {"namespace": "g", "name": "p", "annotations": {annotation: "x"}},
+                "spec": {"nodeName": "a",
+                    "volumes": [{"csi": {"nodePublishSecretRef": {"name": "s"}}}]}})]);
+            assert_eq!(is_related(&objects, "a", &info).await.unwrap(), Some(allowed));
         }
     }
 

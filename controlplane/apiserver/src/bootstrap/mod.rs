@@ -22,10 +22,17 @@ use serde_json::json;
 
 use self::peers::Peers;
 use self::servers::Servers;
+use crate::config::ClusterDefaults;
 use crate::loopback::{Loopback, Refused};
 use crate::storage::{Client, StoreError};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
+const CONTROLLER_MANAGER_LEASE: &str =
+    "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
+/// How long readiness waits for writes that a webhook may hold up for ever.
+const UPKEEP_WAIT: Duration = Duration::from_secs(2);
+/// How often it is looked whether a controller manager has come.
+const DEFAULTS_POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(500);
 /// How often the endpoints are looked after.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -49,8 +56,17 @@ pub struct Bootstrap {
     pub dns_address: Option<Ipv4Addr>,
     /// Whose lease says that this server lives.
     pub hostname: String,
+    /// What is created beyond Kubernetes' own objects.
+    pub defaults: ClusterDefaults,
     /// Set once everything was there.
     pub done: Arc<AtomicBool>,
+}
+
+/// What is done once a start: what an administrator changes later stays.
+#[derive(Debug, Default)]
+struct Progress {
+    has_policy: bool,
+    has_defaults: bool,
 }
 
 /// Why something is not in place.
@@ -68,13 +84,11 @@ impl Bootstrap {
     pub async fn run(self, shutdown: Shutdown) {
         let mut peers = Peers::new(&self.hostname, self.address, self.port);
         let mut servers = self.servers();
-        let mut has_policy = false;
+        let has_defaults = self.defaults == ClusterDefaults::Never;
+        let mut progress = Progress { has_defaults, ..Progress::default() };
         while !shutdown.is_triggered() {
-            let pause = match self.once(&mut has_policy, &mut peers, servers.as_mut()).await {
-                Ok(()) => {
-                    self.done.store(true, Ordering::Relaxed);
-                    PERIOD
-                }
+            let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
+                Ok(()) => PERIOD,
                 Err(error) => {
                     tracing::warn!(%error, "the cluster's own objects are not in place yet");
                     RETRY
@@ -82,6 +96,7 @@ impl Bootstrap {
             };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
+                () = self.await_controllers(), if pause == PERIOD && !progress.has_defaults => {}
                 () = shutdown.wait() => {}
             }
         }
@@ -109,7 +124,7 @@ impl Bootstrap {
 
     async fn once(
         &self,
-        has_policy: &mut bool,
+        progress: &mut Progress,
         peers: &mut Peers,
         servers: Option<&mut Servers>,
     ) -> Result<(), NotYet> {
@@ -120,28 +135,66 @@ impl Bootstrap {
                 self.client.ensure("/api/v1/namespaces", &namespace).await?;
             }
         }
-        // Once a start: what an administrator changes later is his own affair.
-        if !*has_policy {
-            policy::reconcile(&self.client).await?;
+        if !progress.has_policy {
+            policy::reconcile(&self.client, self.defaults != ClusterDefaults::Never).await?;
             priority::ensure(&self.client).await?;
-            storage::ensure(&self.client).await?;
-            // Where another service has the address already, names have none; all else works.
-            if let Some(address) = self.dns_address
-                && let Err(error) = service::ensure_dns(&self.client, address).await
-            {
-                if !matches!(error.code, 400..=428) {
-                    return Err(error.into());
-                }
-                tracing::warn!(%error, %address, "the service kube-dns cannot be made");
-            }
-            *has_policy = true;
+            progress.has_policy = true;
         }
         service::ensure(&self.client, self.service_address, self.port).await?;
-        peers.renew(&self.client).await?;
-        if let Some(servers) = servers {
-            let alive = servers.renew().await?;
-            service::reconcile_endpoints(&self.client, &alive, self.port).await?;
+        // These writes pass admission at every start. A dead webhook must not keep the server unready,
+        // or the webhook's own pod could never come back.
+        let mut upkeep = std::pin::pin!(async {
+            let (defaults, lease, endpoints) = tokio::join!(
+                self.ensure_defaults(progress),
+                peers.renew(&self.client),
+                self.advertise(servers)
+            );
+            defaults.and(lease).map_err(NotYet::from).and(endpoints)
+        });
+        let early = tokio::time::timeout(UPKEEP_WAIT, upkeep.as_mut()).await;
+        self.done.store(true, Ordering::Relaxed);
+        match early {
+            Ok(outcome) => outcome,
+            Err(_) => upkeep.await,
         }
+    }
+
+    async fn advertise(&self, servers: Option<&mut Servers>) -> Result<(), NotYet> {
+        let Some(servers) = servers else { return Ok(()) };
+        let alive = servers.renew().await?;
+        Ok(service::reconcile_endpoints(&self.client, &alive, self.port).await?)
+    }
+
+    async fn has_controllers(&self) -> bool {
+        matches!(self.client.get(CONTROLLER_MANAGER_LEASE).await, Ok(Some(_)))
+    }
+
+    async fn await_controllers(&self) {
+        loop {
+            tokio::time::sleep(DEFAULTS_POLL).await;
+            if self.has_controllers().await {
+                return;
+            }
+        }
+    }
+
+    async fn ensure_defaults(&self, progress: &mut Progress) -> Result<(), Refused> {
+        if progress.has_defaults
+            || self.defaults == ClusterDefaults::Auto && !self.has_controllers().await
+        {
+            return Ok(());
+        }
+        storage::ensure(&self.client).await?;
+        // Where another service has the address already, names have none; all else works.
+        if let Some(address) = self.dns_address
+            && let Err(error) = service::ensure_dns(&self.client, address).await
+        {
+            if !matches!(error.code, 400..=428) {
+                return Err(error);
+            }
+            tracing::warn!(%error, %address, "the service kube-dns cannot be made");
+        }
+        progress.has_defaults = true;
         Ok(())
     }
 

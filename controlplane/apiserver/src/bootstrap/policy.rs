@@ -19,13 +19,14 @@ enum ReconcileStep {
     Recreate,
 }
 
-/// Brings all objects in line.
-pub(super) async fn reconcile(client: &Loopback) -> Result<(), Refused> {
+/// Brings all objects in line; those that Kubernetes does not have only `with_extras`.
+pub(super) async fn reconcile(client: &Loopback, with_extras: bool) -> Result<(), Refused> {
     let mut present = Vec::new();
     for kind in ["ClusterRole", "Role", "ClusterRoleBinding", "RoleBinding"] {
         present.extend(list(client, kind).await?);
     }
-    let objects = defaults::objects();
+    let mut objects = defaults::objects();
+    objects.retain(|object| with_extras || !defaults::is_extra(object));
     let writes = objects.iter().filter_map(|wanted| {
         let same = |(kind, one): &&(&str, Value)| wanted["kind"] == *kind && is_at(one, wanted);
         let there = present.iter().find(same).map(|(_, one)| one);

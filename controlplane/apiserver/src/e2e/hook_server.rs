@@ -25,6 +25,8 @@ use crate::pki::Pki;
 pub(super) enum Reply {
     Json(Value),
     Text(u16, &'static str),
+    /// A redirect.
+    Moved(u16, String),
     /// What is said, in another protocol.
     Echo,
     /// Nothing, for as long as the client waits.
@@ -79,15 +81,23 @@ impl HookServer {
         is_known: bool,
     ) -> Result<Response<Full<Bytes>>, Infallible> {
         let path = request.uri().path().to_owned();
+        let query = request.uri().query().unwrap_or_default().to_owned();
         let upgrade = hyper::upgrade::on(&mut request);
         let user = request.headers().get("x-remote-user").and_then(|one| one.to_str().ok());
         let plain = json!({"path": path, "user": user, "isKnown": is_known});
         let body = request.into_body().collect().await.unwrap().to_bytes();
-        let review: Value = serde_json::from_slice(&body).unwrap_or(plain);
+        let mut review: Value = serde_json::from_slice(&body).unwrap_or(plain);
+        if !query.is_empty() {
+            review["query"] = query.into();
+        }
         self.asked.lock().push(review.clone());
         let (code, text) = match (self.answer)(&path, &review) {
             Reply::Json(value) => (200, value.to_string()),
             Reply::Text(code, text) => (code, text.to_owned()),
+            Reply::Moved(code, to) => {
+                let response = Response::builder().status(code).header("location", to);
+                return Ok(response.body(Full::default()).unwrap());
+            }
             Reply::Echo => {
                 kijabi_common::tasks::spawn("echo", echo(upgrade));
                 return Ok(Response::builder()

@@ -239,3 +239,34 @@ async fn a_webhook_that_cannot_be_asked_closes_or_opens_as_it_says() {
         until(&admin, &map(format!("Ignore{number}")), |code, _| code == 201).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paths_are_cleaned_and_redirects_followed() {
+    let cluster = Cluster::start(|_| {}).await;
+    let (admin, pki) = (cluster.admin(), cluster.server.pki());
+    let other = HookServer::start(pki, |_, asked| Reply::Json(asked.clone())).await;
+    let keys = format!("https://{}/keys?appid=42", other.address);
+    let server = HookServer::start(pki, move |path, review| match path {
+        "/old" => Reply::Moved(307, "new".into()),
+        "/new" => deny(review),
+        "/keys" => Reply::Moved(302, keys.clone()),
+        "/plain" => Reply::Moved(302, "http://127.0.0.1/".into()),
+        _ => Reply::Moved(302, path.into()),
+    })
+    .await;
+    let hooks = json!([hook("moved", server.config("//old/"), &["configmaps"])]);
+    configure(&admin, "validating", "moved", hooks).await;
+    until(&admin, &map("x", "deny"), |code, _| code == 403).await;
+    assert_eq!(admin.post(MAPS, map("x", "fine")).await.0, 201);
+
+    let get = async |path: &str| {
+        let url = format!("https://{}{path}", server.address);
+        let destination = crate::outbound::Destination::of_url(&url, pki.ca_pem()).unwrap();
+        let objects = crate::objects::fixture::Fixture::default();
+        destination.get(&objects, std::time::Duration::from_secs(10)).await
+    };
+    let asked: Value = serde_json::from_slice(&get("/keys").await.unwrap()).unwrap();
+    assert_eq!(asked["query"], "appid=42");
+    assert!(get("/plain").await.unwrap_err().contains("is not followed"));
+    assert!(get("/circle").await.unwrap_err().contains("stopped after 10 redirects"));
+}

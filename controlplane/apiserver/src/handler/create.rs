@@ -67,10 +67,8 @@ impl Handlers {
         let attributes = attributes.with_options(&shown);
         self.admission().admit(&attributes, &mut object).await?;
         deduplicate_owners(call, &mut object);
-        if !matches!(meta(&object, "resourceVersion"), "" | "0") {
-            let text = "resourceVersion should not be set on objects to be created";
-            return Err(ApiError::generic(text));
-        }
+        // Only the store refuses it: after validation, not in a dry run, and only if it is a number.
+        let has_version = meta(&object, "resourceVersion").parse::<u64>().is_ok_and(|rv| rv != 0);
         fill_metadata(&mut object);
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         // Kinds derive fields from the name, so each name starts from the unprepared object.
@@ -87,7 +85,7 @@ impl Handlers {
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
             call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
             let name = meta(&object, "name").to_owned();
-            match self.store_new(call, options, object).await {
+            match self.store_new(call, options, object, has_version).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
                     if tries_left == 0 {
                         return Err(ApiError::generate_name_conflict(call.resource(), &name));
@@ -105,6 +103,7 @@ impl Handlers {
         call: &Call,
         options: &WriteOptions,
         mut object: Value,
+        has_version: bool,
     ) -> Result<Written, ApiError> {
         let name = meta(&object, "name").to_owned();
         let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);
@@ -131,6 +130,10 @@ impl Handlers {
             let there = change::read(self.registry(), &call.kind, &call.namespace, &name).await?;
             return there
                 .map_or(Ok(Written::Object(object)), |there| Err(exists(call, &name, &there)));
+        }
+        if has_version {
+            let text = "resourceVersion should not be set on objects to be created";
+            return Err(ApiError::generic(text));
         }
         let lease = self.registry().lease(&call.kind).await?;
         let taken = self.admission().reserve(&attributes, &mut object).await?;

@@ -35,7 +35,7 @@ pub(super) async fn read(
     expected: Expected<'_>,
     validation: FieldValidation,
 ) -> Result<Value, ApiError> {
-    let media = match content_type(&call.headers) {
+    let media = match content_type(&call.headers).to_ascii_lowercase().as_str() {
         "" | "application/json" => Media::Json,
         "application/yaml" => Media::Yaml,
         "application/vnd.kubernetes.protobuf" => Media::Protobuf,

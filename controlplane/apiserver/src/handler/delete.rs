@@ -54,6 +54,14 @@ fn respond(call: &Call, options: &DeleteOptions, removed: &Removed) -> Result<Re
     // the old way.
     let pending = !removed.gone && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let is_job = (call.kind.group, call.kind.plural) == ("batch", "jobs");
+    if is_job && options.propagation.is_none() && options.orphan_dependents.is_none() {
+        call.warnings.add(
+            "child pods are preserved by default when jobs are deleted; set \
+             propagationPolicy=Background to remove them or set propagationPolicy=Orphan to \
+             suppress this warning",
+        );
+    }
     if !removed.gone || answers_with_object(&call.kind) {
         return call.output.object(code, &call.kind, &removed.object);
     }
@@ -73,15 +81,28 @@ pub(super) fn status_response(call: &Call, code: StatusCode, status: &Status) ->
 
 /// The kinds whose deletion answers with the object.
 fn answers_with_object(kind: &Kind) -> bool {
-    let plurals = [
-        "pods",
-        "services",
-        "serviceaccounts",
-        "podtemplates",
-        "resourcequotas",
-        "persistentvolumes",
-        "persistentvolumeclaims",
-        "namespaces",
-    ];
-    kind.group.is_empty() && plurals.contains(&kind.plural)
+    let plurals: &[&str] = match kind.group {
+        "" => &[
+            "pods",
+            "services",
+            "serviceaccounts",
+            "podtemplates",
+            "resourcequotas",
+            "persistentvolumes",
+            "persistentvolumeclaims",
+            "namespaces",
+        ],
+        "storage.k8s.io" => &[
+            "storageclasses",
+            "csidrivers",
+            "csinodes",
+            "volumeattachments",
+            "volumeattributesclasses",
+        ],
+        "resource.k8s.io" => {
+            &["deviceclasses", "resourceclaims", "resourceclaimtemplates", "resourceslices"]
+        }
+        _ => &[],
+    };
+    plurals.contains(&kind.plural)
 }

@@ -12,7 +12,7 @@ use super::change::{self, Stored};
 use super::options::{DeleteOptions, Propagation};
 use super::{Call, Handlers, finalizers, is_terminating, managed, meta, timestamp_after};
 use crate::admission::Operation;
-use crate::limits::UPDATE_TRIES_MAX;
+use crate::limits::{GRACE_SECONDS_MAX, UPDATE_TRIES_MAX};
 use crate::registry::Registry;
 use crate::status::{ApiError, GroupResource};
 use crate::storage::{Cas, Revision, encode};
@@ -187,7 +187,8 @@ fn decide(kind: &Kind, stored: &Stored, options: &DeleteOptions) -> Result<Decis
         None => Marking::NotGraceful,
         Some(period) if is_terminating(old) => shorten(&mut object, options, period),
         Some(period) => {
-            objectmeta::set(&mut object, "deletionTimestamp", timestamp_after(period).into());
+            let deadline = timestamp_after(period.min(GRACE_SECONDS_MAX));
+            objectmeta::set(&mut object, "deletionTimestamp", deadline.into());
             objectmeta::set(&mut object, "deletionGracePeriodSeconds", period.into());
             raise_generation(&mut object);
             Marking::Graceful(period)
@@ -196,7 +197,7 @@ fn decide(kind: &Kind, stored: &Stored, options: &DeleteOptions) -> Result<Decis
     if marking == Marking::Pending {
         return Ok(Decision::Pending);
     }
-    if let Some(wanted) = garbage_finalizers(old, options) {
+    if let Some(wanted) = garbage_finalizers(kind, old, options) {
         let value = if wanted.is_empty() { Value::Null } else { wanted.into() };
         objectmeta::set(&mut object, "finalizers", value);
     }
@@ -229,10 +230,14 @@ fn shorten(object: &mut Value, options: &DeleteOptions, period: i64) -> Marking 
     if options.grace_period_seconds.is_none() || period >= present {
         return Marking::Pending;
     }
-    let began = meta(object, "deletionTimestamp").parse::<jiff::Timestamp>();
-    let seconds = began.map_or(0, |at| at.as_second()) - present + period;
-    let at = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    let at = at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let old = meta(object, "deletionTimestamp").parse::<jiff::Timestamp>();
+    let began = old.map_or(0, |at| at.as_second()) - present.clamp(0, GRACE_SECONDS_MAX);
+    let now = kijabi_common::clock::wall_ms() as i64 / 1_000;
+    let bounded = period.min(GRACE_SECONDS_MAX);
+    let left = (began + bounded - now).min(bounded);
+    // The time never moves into the past. A grace that is used up stays graceful, at its shortest.
+    let period = if left < 0 { period.min(1) } else { period };
+    let at = timestamp_after(left.max(0));
     objectmeta::set(object, "deletionTimestamp", at.into());
     objectmeta::set(object, "deletionGracePeriodSeconds", period.into());
     Marking::Graceful(period)
@@ -253,12 +258,18 @@ fn raise_generation(object: &mut Value) {
 }
 
 /// The finalizers the garbage collector needs, if they differ from those that are there.
-fn garbage_finalizers(object: &Value, options: &DeleteOptions) -> Option<Vec<String>> {
+fn garbage_finalizers(kind: &Kind, object: &Value, options: &DeleteOptions) -> Option<Vec<String>> {
     let present = finalizers(object);
+    // These two keep the default that they had before there were propagation policies.
+    let orphans_by_default =
+        matches!((kind.group, kind.plural), ("batch", "jobs") | ("", "replicationcontrollers"));
     let (orphan, foreground) = match (options.orphan_dependents, options.propagation) {
         (Some(orphan), _) => (orphan, false),
         (None, Some(policy)) => (policy == Propagation::Orphan, policy == Propagation::Foreground),
-        (None, None) => (present.contains(&ORPHAN), present.contains(&FOREGROUND)),
+        (None, None) => {
+            let foreground = present.contains(&FOREGROUND);
+            (present.contains(&ORPHAN) || orphans_by_default && !foreground, foreground)
+        }
     };
     let others = present.iter().copied().filter(|one| *one != ORPHAN && *one != FOREGROUND);
     let mut wanted: Vec<String> = others.map(str::to_owned).collect();

@@ -290,6 +290,7 @@ impl Call {
             subresource: &self.info.subresource,
             namespace: &self.namespace,
             name,
+            path_name: &self.info.name,
             old,
             dry_run,
             notes: self.warnings.clone(),

@@ -97,9 +97,8 @@ impl WriteOptions {
 }
 
 fn dry_run_of(values: &[&str], errors: &mut Vec<FieldError>) -> bool {
-    let values: Vec<&str> = values.iter().copied().filter(|one| !one.is_empty()).collect();
     if values.iter().any(|one| *one != "All") {
-        let shown = Value::from(values.clone());
+        let shown = Value::from(values);
         errors.push(FieldError::not_supported("dryRun", &shown, &["All"]));
     }
     !values.is_empty()
@@ -274,13 +273,15 @@ impl ListOptions {
 /// 400 for a field that the kind cannot be selected by.
 fn supported(kind: &Kind, mut fields: FieldSelector) -> Result<FieldSelector, ApiError> {
     for term in &fields.terms {
-        let everywhere = term.field == "metadata.name"
-            || (term.field == "metadata.namespace" && kind.namespaced);
-        if everywhere || kind.rules().is_selectable(&term.field) {
+        if term.field == "metadata.name" || kind.rules().is_selectable(&term.field) {
             continue;
         }
         let has_own = kind.custom.is_some()
             || SELECTABLE.iter().any(|field| kind.rules().is_selectable(field));
+        // Kinds without fields of their own take it even if they have no namespace.
+        if term.field == "metadata.namespace" && (kind.namespaced || !has_own) {
+            continue;
+        }
         let error = if has_own {
             FieldSelector::unsupported(&term.field)
         } else {

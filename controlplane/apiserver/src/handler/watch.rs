@@ -17,7 +17,7 @@ use super::{Call, Handlers};
 use crate::body;
 use crate::cache::{Start, WatchCache};
 use crate::exchange::Response;
-use crate::limits::WATCH_SECONDS_MIN;
+use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
 use crate::negotiate::{Format, Shape};
 use crate::status::ApiError;
 use crate::storage::Revision;
@@ -52,7 +52,7 @@ impl Handlers {
         let seconds = options
             .timeout_seconds
             .unwrap_or_else(|| WATCH_SECONDS_MIN + rng::below(WATCH_SECONDS_MIN));
-        let deadline = clock::now() + Duration::from_secs(seconds);
+        let deadline = clock::now() + Duration::from_secs(seconds.min(WATCH_SECONDS_MAX));
         let marks_initial_end = options.send_initial_events == Some(true) && options.bookmarks;
         let writer = EventWriter::new(call.kind.clone(), call.output.clone());
         let stream = WatchStream::new(self.0.registry.clone(), watcher, writer, deadline)

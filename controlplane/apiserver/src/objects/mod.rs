@@ -16,6 +16,11 @@ use crate::status::ApiError;
 /// The label of an EndpointSlice that names its Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
+/// The items of a list, none if it is absent.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
 /// How plugins see other objects.
 pub trait Objects: Send + Sync {
     /// The kinds that are served now.

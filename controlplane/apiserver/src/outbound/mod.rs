@@ -18,13 +18,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, StatusCode, header};
 use http_body::Body as _;
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
 use crate::body::{self, RequestBody};
-use crate::limits::OUTBOUND_ANSWER_BYTES_MAX;
+use crate::limits::{OUTBOUND_ANSWER_BYTES_MAX, REDIRECTS_MAX};
 use crate::objects::Objects;
 use crate::pki::KeyCert;
 use connection::{Connections, Sender};
@@ -53,6 +53,7 @@ pub(crate) struct Destination {
 #[derive(Debug)]
 pub(crate) struct Reply {
     status: StatusCode,
+    location: Option<String>,
     bytes: Bytes,
 }
 
@@ -69,6 +70,12 @@ impl Destination {
         let bundle = config["caBundle"].as_str().unwrap_or_default();
         let authorities = STANDARD.decode(bundle).map_err(|error| error.to_string())?;
         Ok(Self::at(place, path, Trust { authorities, ..Trust::default() }))
+    }
+
+    /// The document at a URL, whose server has a certificate of `authorities` (PEM).
+    pub(crate) fn of_url(url: &str, authorities: &str) -> Result<Self, String> {
+        let (place, target) = Place::of_url(url)?;
+        Ok(Self::at(place, target, Trust { authorities: authorities.into(), ..Trust::default() }))
     }
 
     /// The same with the credentials for its server, if there are any.
@@ -151,15 +158,8 @@ impl Destination {
         timeout: Duration,
     ) -> Result<Bytes, String> {
         let asking = async {
-            let request = Request::get(&self.path)
-                .header(header::ACCEPT, "application/json")
-                .body(body::full(""))
-                .map_err(|error| error.to_string())?;
-            let response = self.forward(objects, request).await?;
-            let status = response.status();
-            let limited = Limited::new(response.into_body(), OUTBOUND_ANSWER_BYTES_MAX);
-            let bytes = limited.collect().await.map_err(|error| error.to_string())?.to_bytes();
-            if status.is_success() { Ok(bytes) } else { Err(status.to_string()) }
+            let reply = self.follow(objects, self.path.clone(), None).await?;
+            if reply.status.is_success() { Ok(reply.bytes) } else { Err(reply.status.to_string()) }
         };
         let outcome = tokio::time::timeout(timeout, asking).await;
         let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".into()));
@@ -177,7 +177,7 @@ impl Destination {
     ) -> Result<Reply, String> {
         let target = format!("{}?timeout={}s", self.path, timeout.as_secs());
         // Boxed, or every request's future would have room for a TLS handshake.
-        let exchange = Box::pin(self.exchange(objects, &target, body));
+        let exchange = Box::pin(self.follow(objects, target.clone(), Some(body)));
         let outcome = tokio::time::timeout(timeout, exchange).await;
         let outcome = outcome.unwrap_or_else(|_| {
             // Whoever is silent may be gone; the next call finds out with a new connection.
@@ -188,11 +188,47 @@ impl Destination {
         outcome.map_err(|why| format!("Post {url:?}: {why}"))
     }
 
+    /// A POST of `body`, or a GET without one, with the redirects that keep the request as it is.
+    // Differs from Kubernetes: a redirect must lead to HTTPS, and another host gets no credentials.
+    async fn follow(
+        &self,
+        objects: &dyn Objects,
+        mut target: String,
+        body: Option<&Bytes>,
+    ) -> Result<Reply, String> {
+        let mut elsewhere: Option<Self> = None;
+        for _ in 0..REDIRECTS_MAX {
+            let server = elsewhere.as_ref().unwrap_or(self);
+            let reply = server.exchange(objects, &target, body).await?;
+            let code = reply.status.as_u16();
+            let is_moved = matches!(code, 307 | 308) || body.is_none() && matches!(code, 301..=303);
+            let Some(location) = reply.location.as_deref().filter(|_| is_moved) else {
+                return Ok(reply);
+            };
+            let bad = |error: url::ParseError| format!("redirect to {location:?}: {error}");
+            let from = format!("https://{}{target}", server.place.authority());
+            let from = url::Url::parse(&from).map_err(bad)?;
+            let to = from.join(location).map_err(bad)?;
+            let is_same = to.origin() == from.origin();
+            let is_service = matches!(server.place, Place::Service { .. });
+            if to.scheme() != "https" || is_service && !is_same {
+                return Err(format!("the redirect to {location:?} is not followed"));
+            }
+            let place;
+            (place, target) = Place::of_url(to.as_str())?;
+            if !is_same {
+                let trust = Trust { identity: None, ..self.trust.clone() };
+                elsewhere = Some(Self::at(place, String::new(), trust));
+            }
+        }
+        Err(format!("stopped after {REDIRECTS_MAX} redirects"))
+    }
+
     async fn exchange(
         &self,
         objects: &dyn Objects,
         target: &str,
-        body: &Bytes,
+        body: Option<&Bytes>,
     ) -> Result<Reply, String> {
         let mut failure = "no address".to_owned();
         for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
@@ -220,18 +256,22 @@ impl Destination {
         connection::open(address, connector, self.place.server_name()?, is_to_change).await
     }
 
-    fn request(&self, target: &str, body: &Bytes) -> Result<Request<RequestBody>, String> {
+    fn request(&self, target: &str, body: Option<&Bytes>) -> Result<Request<RequestBody>, String> {
         let authority = self.place.authority();
-        let mut request = Request::post(format!("https://{authority}{target}"));
+        let url = format!("https://{authority}{target}");
+        let mut request = match body {
+            Some(_) => Request::post(url)
+                .header(header::CONTENT_TYPE, "application/json")
+                .header(header::USER_AGENT, "kube-apiserver-admission"),
+            None => Request::get(url).header(header::USER_AGENT, "kube-apiserver"),
+        };
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         request
             .header(header::HOST, authority)
             .header(header::ACCEPT, "application/json, */*")
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::USER_AGENT, "kube-apiserver-admission")
-            .body(body::full(body.clone()))
+            .body(body::full(body.cloned().unwrap_or_default()))
             .map_err(|error| error.to_string())
     }
 
@@ -253,7 +293,12 @@ impl Destination {
             bytes.extend_from_slice(&piece);
         }
         self.connections.keep(address, sender);
-        Ok(Reply { status: parts.status, bytes: bytes.freeze() })
+        let location = parts.headers.get(header::LOCATION).and_then(|one| one.to_str().ok());
+        Ok(Reply {
+            status: parts.status,
+            location: location.map(str::to_owned),
+            bytes: bytes.freeze(),
+        })
     }
 }
 

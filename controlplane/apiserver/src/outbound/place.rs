@@ -44,18 +44,24 @@ impl Place {
         let service = &config["service"];
         if service.is_object() {
             let place = Self::service(service)?;
-            let path = service["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
-            return Ok((place, path.to_owned()));
+            return Ok((place, cleaned(service["path"].as_str().unwrap_or_default())));
         }
         let Some(url) = config["url"].as_str() else {
             return Err("webhook configuration must have either service or URL".into());
         };
+        let (place, target) = Self::of_url(url)?;
+        Ok((place, cleaned(target.split('?').next().unwrap_or_default())))
+    }
+
+    /// The place of a URL, and its path and query as they are.
+    pub(crate) fn of_url(url: &str) -> Result<(Self, String), String> {
         let uri: Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;
         let authority = uri.authority().ok_or("Unparsable URL: it has no host")?;
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = authority.port_u16().unwrap_or(PORT);
         let place = Self::Host { authority: authority.to_string(), host, port };
-        Ok((place, uri.path().to_owned()))
+        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        Ok((place, format!("{}{query}", uri.path())))
     }
 
     /// The place that a reference to a Service names.
@@ -92,6 +98,19 @@ impl Place {
             Self::Host { host, port, .. } => look_up(host, *port).await,
         }
     }
+}
+
+/// The path without empty and dot segments, as client-go sends it.
+fn cleaned(path: &str) -> String {
+    let mut kept = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => kept.truncate(kept.len().saturating_sub(1)),
+            segment => kept.push(segment),
+        }
+    }
+    format!("/{}", kept.join("/"))
 }
 
 async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
@@ -227,5 +246,11 @@ mod tests {
         assert!(place.server_name().is_ok());
         let (place, path) = of("https://a.example");
         assert_eq!((place.authority().as_str(), path.as_str()), ("a.example", "/"));
+        for (given, sent) in [("//check", "/check"), ("/a//b/", "/a/b"), ("/a/../b", "/b")] {
+            assert_eq!(of(&format!("https://a.example{given}")).1, sent);
+            let service = json!({"service": {"namespace": "g", "name": "s", "path": given}});
+            assert_eq!(Place::of(&service).unwrap().1, sent);
+        }
+        assert_eq!(Place::of_url("https://a.example/keys/?appid=42").unwrap().1, "/keys/?appid=42");
     }
 }

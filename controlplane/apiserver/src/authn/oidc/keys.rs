@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock::{self, Instant};
 use parking_lot::RwLock;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::file::Issuer;
 use crate::objects::Objects;
@@ -50,10 +50,6 @@ enum Public {
     Curve(String, Vec<u8>),
 }
 
-fn destination(url: &str, authority: &str) -> Result<Destination, String> {
-    Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))
-}
-
 impl Keys {
     pub(super) fn new(issuer: &Issuer, objects: Arc<dyn Objects>) -> Result<Self, String> {
         let url = match issuer.discovery_url.as_str() {
@@ -62,7 +58,7 @@ impl Keys {
         };
         Ok(Self {
             issuer: issuer.url.clone(),
-            discovery: destination(&url, &issuer.certificate_authority)?,
+            discovery: Destination::of_url(&url, &issuer.certificate_authority)?,
             authority: issuer.certificate_authority.clone(),
             objects,
             known: RwLock::default(),
@@ -119,7 +115,7 @@ impl Keys {
             ));
         }
         let url = found["jwks_uri"].as_str().unwrap_or_default();
-        let keys = self.ask(&destination(url, &self.authority)?).await?;
+        let keys = self.ask(&Destination::of_url(url, &self.authority)?).await?;
         let keys = keys["keys"].as_array().into_iter().flatten().take(KEYS_MAX);
         let keys: Vec<Key> = keys.filter_map(Key::of).collect();
         if keys.is_empty() {

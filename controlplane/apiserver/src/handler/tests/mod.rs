@@ -5,6 +5,7 @@ mod apply;
 mod bad_input;
 mod lists;
 mod objects;
+mod options;
 mod pods;
 mod watches;
 

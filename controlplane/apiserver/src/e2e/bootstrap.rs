@@ -1,0 +1,73 @@
+//! What a server creates by itself, and when it is healthy and ready.
+
+use serde_json::json;
+
+use super::{Client, Cluster, config};
+use crate::pki::{Pki, PkiOptions};
+use crate::{ApiServer, ClusterDefaults};
+
+const DNS: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
+const CLASS: &str = "/apis/storage.k8s.io/v1/storageclasses/local-path";
+const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_has_no_or_a_foreign_certificate_sees_health_only() {
+    let cluster = Cluster::start(|_| {}).await;
+    let foreign_folder = tempfile::tempdir().unwrap();
+    let foreign = Pki::ensure(foreign_folder.path(), &PkiOptions::default()).unwrap();
+    let pair = foreign.client("kubernetes-admin", Some("system:masters")).unwrap();
+    let foreign = Client::new(&cluster.server, Some(&pair));
+
+    assert_eq!(cluster.admin().get("/api/v1/namespaces").await.0, 200);
+    let (code, status) = cluster.stranger().get("/api/v1/namespaces").await;
+    assert_eq!((code, &status["message"]), (401, &json!("Unauthorized")));
+    assert_eq!(foreign.get("/api/v1/namespaces").await.0, 401);
+    let nonsense = cluster.stranger().with_token("nonsense");
+    assert_eq!(nonsense.get("/api/v1/namespaces").await.0, 401);
+    for open in ["/healthz", "/livez", "/readyz", "/version"] {
+        assert_eq!(cluster.stranger().get(open).await.0, 200, "{open}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bare_server_creates_nothing_of_its_own() {
+    let cluster = Cluster::start(|config| config.cluster_defaults = ClusterDefaults::Never).await;
+    let admin = cluster.admin();
+    let metrics = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";
+    for path in [DNS, CLASS, metrics, &format!("{ROLES}/kijabi:node-policies")] {
+        assert_eq!(admin.get(path).await.0, 404, "{path}");
+    }
+    assert_eq!(admin.get(&format!("{ROLES}/system:node")).await.0, 200);
+    let slis = admin.get("/metrics/slis").await.1;
+    let line = r#"kubernetes_healthcheck{name="etcd",type="readyz"} 1"#;
+    assert!(slis.as_str().unwrap().contains(line), "{slis}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dns_and_storage_class_come_with_a_controller_manager() {
+    let cluster = Cluster::start(|config| config.cluster_defaults = ClusterDefaults::Auto).await;
+    let admin = cluster.admin();
+    assert_eq!((admin.get(DNS).await.0, admin.get(CLASS).await.0), (404, 404));
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+    admin.post(leases, json!({"metadata": {"name": "kube-controller-manager"}})).await;
+    admin.get_until(DNS, |answer| answer.0 == 200).await;
+    assert_eq!(admin.get(CLASS).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_webhook_for_everything_does_not_keep_a_server_unready() {
+    let cluster = Cluster::start(|_| {}).await;
+    let hooks = json!({"metadata": {"name": "dead"}, "webhooks": [{
+        "name": "dead.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}],
+    }]});
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    assert_eq!(cluster.admin().post(path, hooks).await.0, 201);
+    // The same port, or the Service `kubernetes` would have to change.
+    let mut again = config(&cluster.etcd, &cluster.folder);
+    again.listen.set_ip([127, 0, 0, 2].into());
+    again.listen.set_port(cluster.server.local_addr().port());
+    let server = ApiServer::start(again).await.unwrap();
+    Cluster::wait_ready(&server).await;
+}
