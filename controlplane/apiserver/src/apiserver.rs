@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use kijabi_common::tasks::{self, Shutdown};
 
 use crate::admission::{Allocator, Chain};
-use crate::aggregation::{self, Aggregation, Remotes};
+use crate::aggregation::{self, Aggregation, Published, Remotes};
 use crate::allocate::{Ranges, Repair, Services};
 use crate::audit::Audit;
 use crate::authn::Authenticator;
@@ -22,6 +22,7 @@ use crate::authn::token::Tokens;
 use crate::authz::view::{self, Policy};
 use crate::authz::{Authorizer, defaults};
 use crate::bootstrap::Bootstrap;
+use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::configuration::BadConfiguration;
 use crate::connect::Connections;
@@ -33,6 +34,7 @@ use crate::flowcontrol::{FlowControl, Table};
 use crate::handler::Handlers;
 use crate::health::{Check, Health};
 use crate::issuer::Issuer;
+use crate::limits::SEATS_MAX;
 use crate::logs::Logs;
 use crate::loopback::Loopback;
 use crate::metrics::Metrics;
@@ -111,14 +113,11 @@ impl ApiServer {
             &config.pki_dir,
             &pki_options(&config, local_addr.port(), IpAddr::V4(service_address)),
         )?);
-        let authentication = &config.authentication;
-        let proxy_ca = match &authentication.request_header_ca_file {
-            Some(path) => read(path)?,
-            None => pki.front_proxy().ca_pem.clone(),
-        };
-        let tls = ServerTls::new(&pki, &proxy_ca, &authentication.request_headers)?;
+        let certificates = Certificates::read(&config, &pki)?;
+        let headers = &config.authentication.request_headers;
+        let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
-        let backend = Backend::new(&config, &pki, &shutdown)?;
+        let backend = Backend::new(&config, &pki, &certificates, &shutdown)?;
         let loopback = Loopback::new(backend.resources.clone());
         let bootstrap = Bootstrap {
             client: loopback.clone(),
@@ -138,7 +137,7 @@ impl ApiServer {
         tasks::spawn("definitions", definitions.run(shutdown.child()));
         let checks = type_checks::run(backend.registry.clone(), loopback.clone(), shutdown.child());
         tasks::spawn("policy-type-checks", checks);
-        backend.aggregation.run(&loopback, pki.front_proxy(), pki.ca_pem(), &shutdown);
+        backend.aggregation.run(&loopback, published(&config, certificates), &shutdown);
         let Backend { registry, services, flows, ranges, .. } = backend;
         let upkeep = ranges.run(registry.clone(), loopback.clone(), shutdown.child());
         tasks::spawn("service-ranges", upkeep);
@@ -207,30 +206,32 @@ struct Backend {
 }
 
 impl Backend {
-    fn new(config: &Config, pki: &Pki, shutdown: &Shutdown) -> Result<Self, StartError> {
+    fn new(
+        config: &Config,
+        pki: &Pki,
+        certificates: &Certificates,
+        shutdown: &Shutdown,
+    ) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
         let registry = Registry::new(store_client(config, shutdown)?, shutdown.child())?;
-        let policy = Policy::new(view::KINDS.len());
-        for plural in view::KINDS {
-            registry.keep(defaults::GROUP, plural, policy.view_of(plural));
-        }
+        let policy = policy_of(&registry);
         let policies = config.admission.policies()?;
         for (group, plural, view) in policies.views() {
             registry.keep(group, plural, view);
         }
-        let flows = Table::new(config.read_only_in_flight_max + config.mutating_in_flight_max);
+        let flows = Table::new(seats(config));
         for (group, plural, view) in flows.views() {
             registry.keep(group, plural, view);
         }
         let ranges = Ranges::new(config.service_cidr);
         let (group, plural, view) = ranges.view();
         registry.keep(group, plural, view);
-        let remotes = Remotes::new(pki.front_proxy().client.clone());
+        let remotes = Remotes::new(certificates.proxy_client.clone());
         registry.keep(aggregation::GROUP, aggregation::PLURAL, remotes.clone());
         let aggregation = Aggregation::new(registry.clone(), remotes);
         registry.run();
         let objects: Arc<dyn Objects> = registry.clone();
-        let authorizer = Authorizer::new(objects.clone(), policy);
+        let authorizer = Authorizer::new(objects.clone(), policy).with(&config.authorization)?;
         let services = Services::new(registry.client().clone(), ranges.clone(), config.node_ports);
         let pools: Vec<Arc<dyn Allocator>> = vec![Arc::new(services.clone())];
         let admission = Chain::standard(&config.admission, &objects, &authorizer, &policies, pools)
@@ -238,13 +239,14 @@ impl Backend {
         let issuers = config.issuers();
         let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
         let tokens = Tokens::new(keys, issuers, objects.clone());
+        let tokens = tokens.taking_bootstrap_tokens(config.bootstrap_token_auth);
         let tokens = Arc::new(tokens.extending_expiration(config.extend_token_expiration));
         let settings = &config.authentication;
         let (bearers, anonymous) = settings.bearers(tokens, config.anonymous_auth, &objects)?;
         bearers.prepare(shutdown);
         let bearers = Arc::new(bearers);
         let proxies = settings.request_headers.clone();
-        let nodes = Nodes::new(registry.clone(), pki, config.allow_loopback_nodes)?;
+        let nodes = Nodes::new(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
         let resources = Arc::new(Handlers::with_identities(
             registry.clone(),
             admission.clone(),
@@ -268,6 +270,33 @@ impl Backend {
     }
 }
 
+/// Roles and bindings, kept up to date.
+fn policy_of(registry: &Registry) -> Arc<Policy> {
+    let policy = Policy::new(view::KINDS.len());
+    for plural in view::KINDS {
+        registry.keep(defaults::GROUP, plural, policy.view_of(plural));
+    }
+    policy
+}
+
+/// The requests that are answered at one time. A limit of 0 is none.
+fn seats(config: &Config) -> usize {
+    match config.read_only_in_flight_max.saturating_add(config.mutating_in_flight_max) {
+        0 => SEATS_MAX,
+        seats => seats.min(SEATS_MAX),
+    }
+}
+
+fn published(config: &Config, certificates: Certificates) -> Published {
+    let (client_ca, proxy_ca) = certificates.published;
+    let proxy_names = if config.tls.proxy_client.is_some() || config.tls.is_pki_temporary {
+        config.authentication.request_headers.allowed_names.clone()
+    } else {
+        vec!["front-proxy-client".to_owned()]
+    };
+    Published { client_ca, proxy_ca, proxy_names }
+}
+
 fn store_client(config: &Config, shutdown: &Shutdown) -> Result<Client, StartError> {
     let file = config.encryption_provider_config.as_deref();
     let encryption = file.map(Encryption::read).transpose()?;
@@ -278,7 +307,7 @@ fn store_client(config: &Config, shutdown: &Shutdown) -> Result<Client, StartErr
     }
     let client =
         Client::connect_with(&config.etcd_endpoints, &config.etcd_tls, &config.etcd_overrides)?;
-    Ok(client.encrypted(encryption))
+    Ok(client.encrypted(encryption).below(&config.etcd_prefix)?)
 }
 
 fn read(path: &Path) -> Result<String, PkiError> {
@@ -292,8 +321,10 @@ fn token_keys(config: &Config, pki: &Pki) -> Result<TokenKeys, StartError> {
         Some(path) => TokenKeys::new(&read(path)?)?,
         None => TokenKeys::new(pki.token_key_pem())?,
     };
-    keys.trust(pki.token_key_pem(), "sa.key")?;
-    keys.trust(pki.token_public_pem(), "sa.pub")?;
+    if !config.tls.is_pki_temporary {
+        keys.trust(pki.token_key_pem(), "sa.key")?;
+        keys.trust(pki.token_public_pem(), "sa.pub")?;
+    }
     for path in &config.service_account_key_files {
         keys.trust(&read(path)?, &path.display().to_string())?;
     }
@@ -319,6 +350,7 @@ fn filters(
         audit: Audit::open(&config.audit)?,
         flow: FlowControl::new(backend.flows.clone(), backend.registry.clone()),
         in_flight: InFlight::default(),
+        request_timeout: config.request_timeout,
         metrics: metrics.clone(),
         router: Router {
             kinds: registry.clone(),

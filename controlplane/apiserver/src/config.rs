@@ -6,11 +6,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::admission::AdmissionConfig;
 use crate::audit::AuditConfig;
 use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
+use crate::authz::AuthorizationConfig;
+use crate::certificates::TlsConfig;
 use crate::storage::{StoreOverride, StoreTls};
 
 /// When a server creates what Kijabi's clusters have beyond Kubernetes' own bootstrap objects.
@@ -85,6 +88,16 @@ pub struct Config {
     pub encryption_provider_config_reloads: bool,
     /// What it creates beyond Kubernetes' bootstrap objects.
     pub cluster_defaults: ClusterDefaults,
+    /// Certificates in place of those in `pki_dir`, and the versions and ciphers of TLS.
+    pub tls: TlsConfig,
+    /// Which authorizers are asked.
+    pub authorization: AuthorizationConfig,
+    /// Whether bootstrap tokens authenticate.
+    pub bootstrap_token_auth: bool,
+    /// What all keys in the store begin with.
+    pub etcd_prefix: String,
+    /// How long a request may take, unless it is a watch or a stream.
+    pub request_timeout: Duration,
 }
 
 impl Default for Config {
@@ -116,6 +129,11 @@ impl Default for Config {
             encryption_provider_config: None,
             encryption_provider_config_reloads: false,
             cluster_defaults: ClusterDefaults::default(),
+            tls: TlsConfig::default(),
+            authorization: AuthorizationConfig::default(),
+            bootstrap_token_auth: true,
+            etcd_prefix: "/registry".into(),
+            request_timeout: Duration::from_secs(60),
         }
     }
 }

@@ -24,8 +24,8 @@ pub(crate) fn read<T: DeserializeOwned>(
     versions: &[&str],
     kind: &str,
 ) -> Result<T, BadConfiguration> {
-    let bytes = std::fs::read(path).map_err(|error| bad(path, &error))?;
-    parse(&bytes, group, versions, kind).map_err(|why| bad(path, &why))
+    let text = kijabi_common::config_text::read(path).map_err(|error| bad(path, &error))?;
+    parse(text.as_bytes(), group, versions, kind).map_err(|why| bad(path, &why))
 }
 
 /// The error that names the file.

@@ -8,6 +8,7 @@ mod bootstrap;
 mod conversion;
 mod custom;
 mod expressions;
+mod flags;
 mod hook_server;
 mod joining;
 mod kubeadm;

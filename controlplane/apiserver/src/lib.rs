@@ -14,6 +14,7 @@ pub mod authz;
 pub mod body;
 pub mod bootstrap;
 pub mod cache;
+pub mod certificates;
 pub mod config;
 pub mod configuration;
 pub mod connect;

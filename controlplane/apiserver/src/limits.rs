@@ -122,3 +122,9 @@ pub const GRACE_SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
 pub const WATCH_SECONDS_MAX: u64 = 365 * 24 * 3_600;
 /// Redirects that one request to a webhook or an OIDC issuer follows.
 pub const REDIRECTS_MAX: usize = 10;
+/// Requests that are answered at one time if the flags set no limit, or a higher one.
+pub const SEATS_MAX: usize = 1_000_000;
+/// Answers of the authorization webhook that are remembered.
+pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
+/// Largest question to that webhook whose answer is remembered.
+pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;

@@ -22,9 +22,9 @@ use tokio_rustls::TlsConnector;
 
 use crate::body::{self, RequestBody};
 use crate::objects::{ObjectAt, Objects};
-use crate::pki::Pki;
+use crate::outbound::trust::{Trust, client_config};
 use crate::status::{ApiError, GroupResource};
-use crate::tls::{TlsError, client_config};
+use crate::tls::TlsError;
 
 /// The agent's port if the node does not say.
 const AGENT_PORT: u64 = 10_250;
@@ -64,13 +64,13 @@ impl std::fmt::Debug for Nodes {
 }
 
 impl Nodes {
-    /// Those of the nodes in `objects`, which know this server by the certificate of `pki`.
-    pub fn new(
+    /// Those of the nodes in `objects`, reached as `trust` says.
+    pub(crate) fn new(
         objects: Arc<dyn Objects>,
-        pki: &Pki,
+        trust: &Trust,
         allow_loopback: bool,
     ) -> Result<Self, TlsError> {
-        let mut config = client_config(pki.ca_pem(), Some(pki.kubelet_client()))?;
+        let mut config = client_config(trust).map_err(TlsError)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self { objects, connector: TlsConnector::from(Arc::new(config)), allow_loopback })
     }

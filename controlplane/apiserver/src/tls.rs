@@ -15,16 +15,19 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+    SupportedCipherSuite,
 };
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::X509Certificate;
 
 use crate::authn::front_proxy::RequestHeaders;
-use crate::pki::{KeyCert, Pki};
+use crate::certificates::{Certificates, LOOPBACK_NAME, TlsConfig};
+use crate::pki::KeyCert;
 use crate::user::User;
 
 /// Which certificate a user showed.
@@ -33,7 +36,7 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// Why the certificates cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS: {0}")]
-pub struct TlsError(String);
+pub struct TlsError(pub(crate) String);
 
 /// Who a connection's client is, by certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,26 +72,29 @@ struct Proxies {
 }
 
 impl ServerTls {
-    /// `proxy_ca_pem` is the authority of front proxies.
     pub(crate) fn new(
-        pki: &Pki,
-        proxy_ca_pem: &str,
+        certificates: &Certificates,
+        settings: &TlsConfig,
         headers: &RequestHeaders,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
-        let verifier = client_verifier(pki.client_ca_pem(), &provider)?;
-        let (chain, key) = parse(pki.serving())?;
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(failed)?
-            .with_client_cert_verifier(Arc::new(AskOnly(verifier.clone())))
-            .with_single_cert(chain, key)
-            .map_err(failed)?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let provider = Arc::new(provider(&settings.cipher_suites)?);
+        let verifier = client_verifier(&certificates.client_ca, &provider)?;
         let proxies = Proxies {
-            verifier: client_verifier(proxy_ca_pem, &Arc::new(ring::default_provider()))?,
+            verifier: client_verifier(&certificates.proxy_ca, &provider)?,
             headers: Arc::new(headers.clone()),
         };
+        let shown = Shown {
+            usual: certified(&certificates.serving)?,
+            loopback: certificates.loopback.as_ref().map(certified).transpose()?,
+        };
+        let newest = [&rustls::version::TLS13];
+        let versions = if settings.requires_tls13 { &newest[..] } else { rustls::DEFAULT_VERSIONS };
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(versions)
+            .map_err(failed)?
+            .with_client_cert_verifier(Arc::new(AskOnly(verifier.clone())))
+            .with_cert_resolver(Arc::new(shown));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self { config: Arc::new(config), verifier, proxies })
     }
 
@@ -119,8 +125,52 @@ impl ServerTls {
     }
 }
 
-/// What a client of the API server or of a node agent needs: trust in our authority, and a
-/// certificate of its own.
+/// The serving certificates.
+#[derive(Debug)]
+struct Shown {
+    usual: Arc<CertifiedKey>,
+    loopback: Option<Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for Shown {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let own = self.loopback.as_ref().filter(|_| hello.server_name() == Some(LOOPBACK_NAME));
+        Some(own.unwrap_or(&self.usual).clone())
+    }
+}
+
+/// A certificate with its key, if they belong together.
+pub(crate) fn certified(pair: &KeyCert) -> Result<Arc<CertifiedKey>, TlsError> {
+    let (chain, key) = parse(pair)?;
+    CertifiedKey::from_der(chain, key, &ring::default_provider()).map(Arc::new).map_err(failed)
+}
+
+/// The cryptography with only the named suites of TLS 1.2. As in Go, those of TLS 1.3 always stay.
+fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
+    /// Go's other suites, which are left out as unsafe.
+    const LEFT_OUT: [&str; 4] = ["_CBC_SHA", "_CBC_SHA256", "_RC4_128_SHA", "TLS_RSA_WITH_AES_"];
+    let mut provider = ring::default_provider();
+    let is = |suite: &SupportedCipherSuite, name: &str| {
+        let own = suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_");
+        own == name || name.ends_with("POLY1305") && own.starts_with(name)
+    };
+    for name in names {
+        if provider.cipher_suites.iter().any(|suite| is(suite, name)) {
+            continue;
+        }
+        if !name.starts_with("TLS_") || !LEFT_OUT.iter().any(|part| name.contains(part)) {
+            return Err(TlsError(format!("cipher suite {name} not supported or doesn't exist")));
+        }
+        tracing::warn!(suite = name, "--tls-cipher-suites: this suite is never offered");
+    }
+    provider.cipher_suites.retain(|suite| {
+        names.is_empty() || suite.tls13().is_some() || names.iter().any(|name| is(suite, name))
+    });
+    Ok(provider)
+}
+
+/// What a client of the API server needs: trust in our authority, and a certificate of its own.
+#[cfg(test)]
 pub(crate) fn client_config(
     ca_pem: &str,
     own: Option<&KeyCert>,
@@ -243,10 +293,27 @@ impl ClientCertVerifier for AskOnly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::PkiOptions;
+    use crate::pki::{Pki, PkiOptions};
 
     fn certs(pem: &str) -> Vec<CertificateDer<'static>> {
         CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect()
+    }
+
+    #[test]
+    fn cipher_suites_have_the_names_that_go_gives_them() {
+        let offered = |names: &[&str]| {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            let suites = provider(&names).map_err(|error| error.to_string())?.cipher_suites;
+            let old = suites.iter().filter(|suite| suite.tls13().is_none());
+            Ok::<_, String>(old.filter_map(|suite| suite.suite().as_str()).collect::<Vec<_>>())
+        };
+        let names = [
+            "TLS_AES_128_GCM_SHA256",
+            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
+            "TLS_RSA_WITH_AES_256_GCM_SHA384",
+        ];
+        assert_eq!(offered(&names).unwrap(), ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
+        assert!(offered(&["TLS_TYPO"]).unwrap_err().contains("TLS_TYPO"));
     }
 
     #[test]
@@ -255,7 +322,9 @@ mod tests {
         let ours = Pki::ensure(&dir.path().join("a"), &PkiOptions::default()).unwrap();
         let foreign = Pki::ensure(&dir.path().join("b"), &PkiOptions::default()).unwrap();
         let headers = RequestHeaders::default();
-        let tls = ServerTls::new(&ours, &ours.front_proxy().ca_pem, &headers).unwrap();
+        let config = crate::Config::default();
+        let certificates = Certificates::read(&config, &ours).unwrap();
+        let tls = ServerTls::new(&certificates, &config.tls, &headers).unwrap();
 
         let admin = ours.client("kubernetes-admin", Some("system:masters")).unwrap();
         let PeerIdentity::Verified { user, .. } = tls.identify(Some(&certs(&admin.cert_pem)))

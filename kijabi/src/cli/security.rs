@@ -210,6 +210,7 @@ impl SecurityFlags {
                 config_file: self.admission_control_config_file.clone(),
                 enable: self.enable_admission_plugins.clone(),
                 disable: self.disable_admission_plugins.clone(),
+                ..AdmissionConfig::default()
             },
             audit: AuditConfig {
                 policy_file: audit.audit_policy_file.clone(),

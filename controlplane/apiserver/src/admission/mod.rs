@@ -21,6 +21,7 @@ mod passes;
 mod pod_security;
 mod policy;
 mod priority;
+mod privileged;
 mod recent;
 mod reserve;
 mod resource_quota;

@@ -8,10 +8,24 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Plugin, Policies, optional, pod_security, resource_quota, webhook};
+use super::{Plugin, Policies, optional, pod_security, privileged, resource_quota, webhook};
 use crate::configuration::{self, BadConfiguration, bad};
 use crate::outbound::Credentials;
 
+/// Plugins of Kubernetes that would change nothing here.
+const IDLE: [&str; 3] = ["AlwaysAdmit", "ClusterTrustBundleAttest", "NamespaceExists"];
+/// Its optional plugins that do not exist here. They may be disabled, but not enabled.
+const ABSENT: [&str; 9] = [
+    "AlwaysDeny",
+    "EventRateLimit",
+    "ExtendedResourceToleration",
+    "ImagePolicyWebhook",
+    "LimitPodHardAntiAffinityTopology",
+    "NamespaceAutoProvision",
+    "OwnerReferencesPermissionEnforcement",
+    "PodNodeSelector",
+    "PodTolerationRestriction",
+];
 const GROUP: &str = "apiserver.config.k8s.io";
 
 /// The admission flags of kube-apiserver.
@@ -23,6 +37,10 @@ pub struct AdmissionConfig {
     pub enable: Vec<String>,
     /// Default plugins not to run.
     pub disable: Vec<String>,
+    /// Whether only the plugins in `enable` run, as with `--admission-control`.
+    pub is_exclusive: bool,
+    /// Whether privileged containers are invalid, as with `--allow-privileged=false`.
+    pub forbids_privileged: bool,
 }
 
 #[derive(Deserialize)]
@@ -86,13 +104,21 @@ impl AdmissionConfig {
         let last = defaults.iter().position(|plugin| plugin.name() == "ResourceQuota");
         let mandatory = defaults.split_off(last.map_or(0, |last| last + 1));
         let mut plugins = optional::plugins();
-        let is_known = |name: &str| plugins.iter().chain(&defaults).any(|one| one.name() == name);
-        if let Some(name) = self.enable.iter().chain(&self.disable).find(|name| !is_known(name)) {
+        let is_known = |name: &str| {
+            IDLE.contains(&name) || plugins.iter().chain(&defaults).any(|one| one.name() == name)
+        };
+        let disabled = self.disable.iter().filter(|name| !ABSENT.contains(&name.as_str()));
+        if let Some(name) = self.enable.iter().chain(disabled).find(|name| !is_known(name)) {
             return Err(name.clone());
         }
-        plugins.retain(|plugin| self.enable.iter().any(|name| name == plugin.name()));
+        let is_enabled = |name: &str| self.enable.iter().any(|one| one == name);
+        plugins.retain(|plugin| is_enabled(plugin.name()));
+        defaults.retain(|plugin| !self.is_exclusive || is_enabled(plugin.name()));
         plugins.extend(defaults);
         plugins.retain(|plugin| self.disable.iter().all(|name| name != plugin.name()));
+        if self.forbids_privileged {
+            plugins.insert(0, Box::new(privileged::Unprivileged));
+        }
         plugins.extend(mandatory);
         Ok(plugins)
     }

@@ -5,31 +5,43 @@
 use serde_json::{Value, json};
 
 use crate::loopback::{Loopback, Refused};
-use crate::pki::FrontProxy;
 
 const MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "extension-apiserver-authentication";
 
+/// What this server tells extensions. A CA is empty if there is none to tell.
+#[derive(Clone, Debug)]
+pub(crate) struct Published {
+    pub(crate) client_ca: String,
+    pub(crate) proxy_ca: String,
+    /// The common names that its proxy client certificate may have; any if there is none.
+    pub(crate) proxy_names: Vec<String>,
+}
+
 /// Adds this server's authorities, if they are not there.
-pub(super) async fn ensure(
-    client: &Loopback,
-    front_proxy: &FrontProxy,
-    ca_pem: &str,
-) -> Result<(), Refused> {
+pub(super) async fn ensure(client: &Loopback, own: &Published) -> Result<(), Refused> {
     let path = format!("{MAPS}/{NAME}");
     let present = client.get(&path).await?;
     let before = present.as_ref().map_or(&Value::Null, |present| &present["data"]);
     let bundle = |field: &str, own: &str| with(before[field].as_str().unwrap_or_default(), own);
-    let data = json!({
-        "client-ca-file": bundle("client-ca-file", ca_pem),
-        "requestheader-allowed-names": "[\"front-proxy-client\"]",
-        "requestheader-client-ca-file":
-            bundle("requestheader-client-ca-file", &front_proxy.ca_pem),
-        "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",
-        "requestheader-group-headers": "[\"X-Remote-Group\"]",
-        "requestheader-uid-headers": "[\"X-Remote-Uid\"]",
-        "requestheader-username-headers": "[\"X-Remote-User\"]",
-    });
+    let mut data = before.clone();
+    if !own.client_ca.is_empty() {
+        data["client-ca-file"] = bundle("client-ca-file", &own.client_ca).into();
+    }
+    if !own.proxy_ca.is_empty() {
+        let field = "requestheader-client-ca-file";
+        data[field] = bundle(field, &own.proxy_ca).into();
+        data["requestheader-allowed-names"] = json!(own.proxy_names).to_string().into();
+        // The headers that this server sends, whichever it takes.
+        for (field, header) in [
+            ("requestheader-extra-headers-prefix", "X-Remote-Extra-"),
+            ("requestheader-group-headers", "X-Remote-Group"),
+            ("requestheader-uid-headers", "X-Remote-Uid"),
+            ("requestheader-username-headers", "X-Remote-User"),
+        ] {
+            data[field] = json!([header]).to_string().into();
+        }
+    }
     if *before == data {
         return Ok(());
     }

@@ -20,6 +20,7 @@ use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+pub(crate) use self::authentication::Published;
 use crate::body::{self, RequestBody};
 use crate::cache::View;
 use crate::discovery::RemoteVersion;
@@ -27,7 +28,7 @@ use crate::exchange::{self, ApiRequest, Response};
 use crate::forward;
 use crate::loopback::Loopback;
 use crate::outbound::Destination;
-use crate::pki::{FrontProxy, KeyCert};
+use crate::pki::KeyCert;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::user::{MASTERS, User};
@@ -127,14 +128,8 @@ impl Aggregation {
     }
 
     /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
-    pub fn run(
-        &self,
-        client: &Loopback,
-        front_proxy: &FrontProxy,
-        ca_pem: &str,
-        shutdown: &Shutdown,
-    ) {
-        let registration = registration::Registration::new(self, client, front_proxy, ca_pem);
+    pub(crate) fn run(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
+        let registration = registration::Registration::new(self, client, published);
         tasks::spawn_until("api-registration", shutdown.clone(), registration.run());
         let availability = availability::Availability::new(self.clone(), client.clone());
         tasks::spawn_until("api-availability", shutdown.clone(), availability.run());

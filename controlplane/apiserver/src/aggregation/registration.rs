@@ -9,11 +9,10 @@ use std::time::Duration;
 use kijabi_meta::catalogue::Catalogue;
 use serde_json::{Value, json};
 
-use super::{Aggregation, GROUP, PATH, PLURAL, authentication};
+use super::{Aggregation, GROUP, PATH, PLURAL, Published, authentication};
 use crate::cache::Selection;
 use crate::discovery::priority;
 use crate::loopback::Loopback;
-use crate::pki::FrontProxy;
 use crate::registry::Registry;
 use crate::status::ApiError;
 use crate::storage::Revision;
@@ -27,23 +26,12 @@ const PERIOD: Duration = Duration::from_secs(30);
 pub(super) struct Registration {
     aggregation: Aggregation,
     client: Loopback,
-    front_proxy: FrontProxy,
-    ca_pem: String,
+    published: Published,
 }
 
 impl Registration {
-    pub(super) fn new(
-        aggregation: &Aggregation,
-        client: &Loopback,
-        front_proxy: &FrontProxy,
-        ca_pem: &str,
-    ) -> Self {
-        Self {
-            aggregation: aggregation.clone(),
-            client: client.clone(),
-            front_proxy: front_proxy.clone(),
-            ca_pem: ca_pem.to_owned(),
-        }
+    pub(super) fn new(aggregation: &Aggregation, client: &Loopback, published: Published) -> Self {
+        Self { aggregation: aggregation.clone(), client: client.clone(), published }
     }
 
     pub(super) async fn run(self) {
@@ -75,9 +63,7 @@ impl Registration {
         let kind = Registry::kind(GROUP, "v1", PLURAL).ok_or("APIServices are not served")?;
         let cache = self.registry().cache(kind).map_err(text)?;
         cache.wait_fresh(Revision(0)).await.map_err(text)?;
-        authentication::ensure(&self.client, &self.front_proxy, &self.ca_pem)
-            .await
-            .map_err(refused)?;
+        authentication::ensure(&self.client, &self.published).await.map_err(refused)?;
         let wanted = wanted(&self.registry().catalogue());
         let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
         let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();

@@ -15,8 +15,8 @@ use crate::objects::{ObjectAt, Objects};
 use crate::status::ApiError;
 use crate::user::User;
 
-// Differs from Kubernetes: there is no `--enable-bootstrap-token-auth`; without such a Secret there
-// is no such token.
+// Differs from Kubernetes: `--enable-bootstrap-token-auth` is on by default; without such a Secret
+// there is no such token.
 /// Whose token this is; `None` if it does not hold.
 pub(super) async fn user_of(
     objects: &dyn Objects,

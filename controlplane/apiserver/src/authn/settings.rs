@@ -59,7 +59,9 @@ pub struct Oidc {
 impl Oidc {
     fn settings(&self) -> Result<Jwt, BadConfiguration> {
         let authority = match &self.ca_file {
-            Some(path) => std::fs::read_to_string(path).map_err(|error| bad(path, &error))?,
+            Some(path) => {
+                kijabi_common::config_text::read(path).map_err(|error| bad(path, &error))?
+            }
             None => String::new(),
         };
         let prefix = match self.username_prefix.as_str() {

@@ -19,7 +19,7 @@ fn print(token: &str) -> Vec<u8> {
 
 impl StaticTokens {
     pub(super) fn read(path: &Path) -> Result<Self, BadConfiguration> {
-        let text = std::fs::read_to_string(path).map_err(|error| bad(path, &error))?;
+        let text = kijabi_common::config_text::read(path).map_err(|error| bad(path, &error))?;
         Self::parse(&text).map_err(|why| bad(path, &why))
     }
 

@@ -72,6 +72,7 @@ pub struct Tokens {
     issuers: Issuers,
     objects: Arc<dyn Objects>,
     extends_expiration: bool,
+    takes_bootstrap_tokens: bool,
     /// Claims of tokens whose signature has been verified, by the token's SHA-256.
     verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
 }
@@ -85,13 +86,25 @@ impl std::fmt::Debug for Tokens {
 impl Tokens {
     /// Tokens of `issuers`, signed with `keys`.
     pub fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
-        Self { keys, issuers, objects, extends_expiration: false, verified: Mutex::default() }
+        Self {
+            keys,
+            issuers,
+            objects,
+            extends_expiration: false,
+            takes_bootstrap_tokens: true,
+            verified: Mutex::default(),
+        }
     }
 
     /// Whether the token injected into pods stays valid for a year, for as long as its pod exists,
     /// because many clients read it only once (KEP-1205). Nodes still replace it within the hour.
     pub fn extending_expiration(self, extends_expiration: bool) -> Self {
         Self { extends_expiration, ..self }
+    }
+
+    /// Whether bootstrap tokens authenticate.
+    pub fn taking_bootstrap_tokens(self, takes_bootstrap_tokens: bool) -> Self {
+        Self { takes_bootstrap_tokens, ..self }
     }
 
     /// Who issues tokens here.
@@ -156,7 +169,7 @@ impl Tokens {
         };
         if let Ok(presented) = token.parse::<BootstrapToken>() {
             let here = here();
-            if here.is_empty() {
+            if here.is_empty() || !self.takes_bootstrap_tokens {
                 return Ok(None);
             }
             let now = Timestamp::from_second(now_seconds()).unwrap_or(Timestamp::MAX);

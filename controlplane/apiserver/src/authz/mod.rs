@@ -8,6 +8,7 @@ pub(crate) mod defaults;
 mod node;
 pub(crate) mod rule;
 pub(crate) mod view;
+mod webhook;
 
 use std::sync::Arc;
 
@@ -15,16 +16,52 @@ use serde_json::{Value, json};
 
 use self::rule::{Asked, Rule};
 use self::view::{KINDS, Policy};
+use self::webhook::Webhook;
+pub use self::webhook::WebhookConfig;
+use crate::configuration::BadConfiguration;
 use crate::objects::Objects;
 use crate::request::RequestInfo;
 use crate::status::{ApiError, GroupResource};
 use crate::user::{MASTERS, User};
 
-/// Decides what users may do: the node authorizer, then roles and their bindings.
+// Differs from Kubernetes: there is no ABAC, and no `--authorization-config`.
+/// One authorizer of `--authorization-mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Allows everything.
+    AlwaysAllow,
+    /// Allows nothing.
+    AlwaysDeny,
+    /// Allows a node what its pods need.
+    Node,
+    /// Roles and their bindings.
+    Rbac,
+    /// Asks another server.
+    Webhook,
+}
+
+/// Which authorizers are asked.
+#[derive(Clone, Debug)]
+pub struct AuthorizationConfig {
+    /// In their order; the first that allows or denies decides.
+    pub modes: Vec<Mode>,
+    /// Where [`Mode::Webhook`] asks.
+    pub webhook: Option<WebhookConfig>,
+}
+
+impl Default for AuthorizationConfig {
+    fn default() -> Self {
+        Self { modes: vec![Mode::Node, Mode::Rbac], webhook: None }
+    }
+}
+
+/// Decides what users may do.
 #[derive(Clone)]
 pub struct Authorizer {
     objects: Arc<dyn Objects>,
     policy: Arc<Policy>,
+    modes: Arc<[Mode]>,
+    webhook: Option<Arc<Webhook>>,
 }
 
 impl std::fmt::Debug for Authorizer {
@@ -34,16 +71,25 @@ impl std::fmt::Debug for Authorizer {
 }
 
 /// The outcome.
+#[derive(Clone)]
 enum Decision {
     Allow,
     /// Not allowed; the text says why, if there is more to say.
     No(String),
+    /// The same, and no other authorizer is asked.
+    Deny(String),
 }
 
 impl Authorizer {
     /// An authorizer by `policy` that finds out through `objects` which pods a node has.
     pub(crate) fn new(objects: Arc<dyn Objects>, policy: Arc<Policy>) -> Self {
-        Self { objects, policy }
+        Self { objects, policy, modes: AuthorizationConfig::default().modes.into(), webhook: None }
+    }
+
+    /// The same with other authorizers.
+    pub(crate) fn with(self, config: &AuthorizationConfig) -> Result<Self, BadConfiguration> {
+        let webhook = config.webhook.as_ref().map(Webhook::new).transpose()?.map(Arc::new);
+        Ok(Self { modes: config.modes.as_slice().into(), webhook, ..self })
     }
 
     /// One that knows the bootstrap policy and nothing else.
@@ -56,7 +102,7 @@ impl Authorizer {
     pub async fn authorize(&self, user: &User, info: &RequestInfo) -> Result<(), ApiError> {
         match self.decide(user, info.verb, info).await? {
             Decision::Allow => Ok(()),
-            Decision::No(why) => Err(refusal(user, info, &why)),
+            Decision::No(why) | Decision::Deny(why) => Err(refusal(user, info, &why)),
         }
     }
 
@@ -75,31 +121,63 @@ impl Authorizer {
             return Ok(Decision::Allow);
         }
         let asked = Asked::new(verb, info);
-        let mut reasons = Vec::new();
-        if let Some(node) = user.node() {
-            match node::is_related(&*self.objects, node, info).await? {
-                Some(true) => return Ok(Decision::Allow),
-                Some(false) => reasons
-                    .push(format!("no relationship found between node '{node}' and this object")),
-                None if self.policy.allows_nodes(&asked) => return Ok(Decision::Allow),
-                None => {}
+        let (mut reasons, mut failure) = (Vec::new(), None);
+        for mode in &*self.modes {
+            let decision = match (mode, &self.webhook) {
+                (Mode::AlwaysAllow, _) => Decision::Allow,
+                (Mode::AlwaysDeny, _) => Decision::No("Everything is forbidden.".into()),
+                (Mode::Node, _) => self.decide_for_node(user, &asked, info).await?,
+                (Mode::Rbac, _) => {
+                    // What else a path can show needs no store, and health must be told without one.
+                    if info.is_resource {
+                        self.policy.wait_filled().await?;
+                    }
+                    self.policy.allows(user, &asked).map_or_else(Decision::No, |()| Decision::Allow)
+                }
+                (Mode::Webhook, None) => continue,
+                (Mode::Webhook, Some(webhook)) => {
+                    match Box::pin(webhook.decide(&*self.objects, user, verb, info)).await {
+                        Ok(decision) => decision,
+                        // A later authorizer may still allow it.
+                        Err(why) => {
+                            failure = Some(why);
+                            continue;
+                        }
+                    }
+                }
+            };
+            match decision {
+                Decision::No(why) if why.is_empty() => {}
+                Decision::No(why) => reasons.push(why),
+                decided => return Ok(decided),
             }
         }
-        // What else a path can show needs no store, and health must be told without one.
-        if info.is_resource {
-            self.policy.wait_filled().await?;
-        }
-        match self.policy.allows(user, &asked) {
-            Ok(()) => return Ok(Decision::Allow),
-            Err(why) if why.is_empty() => {}
-            Err(why) => reasons.push(why),
-        }
-        Ok(Decision::No(reasons.join("\n")))
+        failure.map_or_else(
+            || Ok(Decision::No(reasons.join("\n"))),
+            |why| Err(ApiError::internal(why)),
+        )
+    }
+
+    async fn decide_for_node(
+        &self,
+        user: &User,
+        asked: &Asked<'_>,
+        info: &RequestInfo,
+    ) -> Result<Decision, ApiError> {
+        let Some(node) = user.node() else { return Ok(Decision::No(String::new())) };
+        Ok(match node::is_related(&*self.objects, node, info).await? {
+            Some(true) => Decision::Allow,
+            Some(false) => {
+                Decision::No(format!("no relationship found between node '{node}' and this object"))
+            }
+            None if self.policy.allows_nodes(asked) => Decision::Allow,
+            None => Decision::No(String::new()),
+        })
     }
 
     /// By what `user` may do this, if roles say so.
     pub(crate) fn reason(&self, user: &User, info: &RequestInfo) -> Option<String> {
-        let is_by_role = !user.is_in(MASTERS);
+        let is_by_role = !user.is_in(MASTERS) && self.modes.contains(&Mode::Rbac);
         is_by_role.then(|| self.policy.reason(user, info.verb, info)).flatten()
     }
 
@@ -111,12 +189,21 @@ impl Authorizer {
         verb: &str,
         info: &RequestInfo,
     ) -> Result<Value, ApiError> {
-        let (allowed, reason) = match self.decide(user, verb, info).await? {
-            Decision::No(why) => (false, Some(why).filter(|why| !why.is_empty())),
-            Decision::Allow if user.is_in(MASTERS) => (true, None),
+        let decision = self.decide(user, verb, info).await?;
+        let is_denied = matches!(decision, Decision::Deny(_));
+        let (allowed, reason) = match decision {
+            Decision::No(why) | Decision::Deny(why) => {
+                (false, Some(why).filter(|why| !why.is_empty()))
+            }
+            Decision::Allow if user.is_in(MASTERS) || !self.modes.contains(&Mode::Rbac) => {
+                (true, None)
+            }
             Decision::Allow => (true, self.policy.reason(user, verb, info)),
         };
         let mut status = json!({"allowed": allowed});
+        if is_denied {
+            status["denied"] = true.into();
+        }
         if let Some(reason) = reason {
             status["reason"] = reason.into();
         }
@@ -125,19 +212,28 @@ impl Authorizer {
 
     /// The `status` of a SelfSubjectRulesReview: what `user` may do in a namespace.
     pub fn rules_status(&self, user: &User, namespace: &str) -> Value {
-        let (rules, mut errors) = self.policy.rules_of(user, namespace);
+        let (mut rules, mut errors): (Vec<Rule>, Vec<String>) = Default::default();
+        if self.modes.contains(&Mode::Rbac) {
+            (rules, errors) = self.policy.rules_of(user, namespace);
+        }
+        if self.modes.contains(&Mode::AlwaysAllow) {
+            rules.extend(Rule::everything());
+        }
         let (on_resources, on_paths): (Vec<_>, Vec<_>) =
             rules.iter().partition(|rule| rule.is_about_resources());
         let shown = |rules: Vec<&Rule>| rules.into_iter().map(Rule::to_value).collect::<Value>();
-        let is_node = user.node().is_some();
+        let is_node = user.node().is_some() && self.modes.contains(&Mode::Node);
         if is_node {
             errors.push("node authorizer does not support user rule resolution".into());
+        }
+        if self.webhook.is_some() {
+            errors.push("webhook authorizer does not support user rule resolution".into());
         }
         let mut status = json!({
             "resourceRules": shown(on_resources),
             "nonResourceRules": shown(on_paths),
             // What a node may read depends on its pods; no list says it.
-            "incomplete": is_node,
+            "incomplete": is_node || self.webhook.is_some(),
         });
         if !errors.is_empty() {
             status["evaluationError"] = view::aggregate(&errors).into();

@@ -67,6 +67,7 @@ async fn a_dead_webhook_for_everything_does_not_keep_a_server_unready() {
     // The same port, or the Service `kubernetes` would have to change.
     let mut again = config(&cluster.etcd, &cluster.folder);
     again.listen.set_ip([127, 0, 0, 2].into());
+    again.extra_names = vec!["127.0.0.2".into()];
     again.listen.set_port(cluster.server.local_addr().port());
     let server = ApiServer::start(again).await.unwrap();
     Cluster::wait_ready(&server).await;

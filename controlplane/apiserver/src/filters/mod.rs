@@ -37,9 +37,6 @@ use crate::user::User;
 
 pub use inflight::InFlight;
 
-/// How long an answer may take, watches and streams apart.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The chain.
 #[derive(Debug)]
 pub struct Filters {
@@ -53,6 +50,8 @@ pub struct Filters {
     pub flow: FlowControl,
     /// Counts those that are answered now.
     pub in_flight: InFlight,
+    /// How long a request may take, unless it is long-running.
+    pub request_timeout: Duration,
     /// Counts.
     pub metrics: Arc<Metrics>,
     /// Where requests go.
@@ -179,7 +178,7 @@ impl Filters {
         if info.is_long_running() {
             return Ok(self.router.route(request).await);
         }
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.router.route(request)).await {
+        match tokio::time::timeout(self.request_timeout, self.router.route(request)).await {
             Ok(response) => Ok(response),
             Err(_) => {
                 self.metrics.timed_out(&info, self.router.serves(&info));

@@ -10,7 +10,10 @@ use http::HeaderValue;
 use kijabi_meta::codec::yaml;
 use serde_json::Value;
 
+use super::trust::Trust;
+use super::{Destination, Place};
 use crate::configuration::{BadConfiguration, bad};
+use crate::objects::items;
 use crate::pki::KeyCert;
 
 /// Credentials by `host`, `host:port`, `*.domain` or `*`.
@@ -23,10 +26,53 @@ pub(super) struct Credential {
     pub(super) authorization: Option<HeaderValue>,
 }
 
+fn kubeconfig(path: &Path) -> Result<Value, BadConfiguration> {
+    let text = kijabi_common::config_text::read(path).map_err(|error| bad(path, &error))?;
+    Ok(Value::from(yaml::parse(text.as_bytes()).map_err(|why| bad(path, &why))?.node))
+}
+
+impl Destination {
+    /// The server of a kubeconfig's current context, with that context's credentials.
+    pub(crate) fn of_kubeconfig(path: &Path) -> Result<Self, BadConfiguration> {
+        Self::of_context(&kubeconfig(path)?, path).map_err(|why| bad(path, &why))
+    }
+
+    fn of_context(config: &Value, path: &Path) -> Result<Self, Box<dyn Error>> {
+        let entry = |what: &str, name: &Value| {
+            let found = items(&config[format!("{what}s")]).iter().find(|one| one["name"] == *name);
+            found.map(|one| one[what].clone()).unwrap_or_default()
+        };
+        let context = entry("context", &config["current-context"]);
+        let cluster = entry("cluster", &context["cluster"]);
+        let url = cluster["server"].as_str().filter(|url| url.starts_with("https://"));
+        let url = url.ok_or("the current context has no server with an https:// URL")?;
+        let authorities = content(&cluster, "certificate-authority", path)?.unwrap_or_default();
+        let Credential { identity, authorization } =
+            Credential::of(&entry("user", &context["user"]), path)?;
+        let takes_any = cluster["insecure-skip-tls-verify"] == true;
+        let trust = Trust { authorities: authorities.into(), takes_any, identity };
+        super::trust::connector(&trust)?;
+        let (place, path) = Place::of(&serde_json::json!({ "url": url }))?;
+        Ok(Self { authorization, ..Self::at(place, path, trust) })
+    }
+}
+
+/// A field that is given as data or as a file.
+fn content(
+    entry: &Value,
+    field: &str,
+    kubeconfig: &Path,
+) -> Result<Option<String>, Box<dyn Error>> {
+    Ok(match (entry[format!("{field}-data")].as_str(), entry[field].as_str()) {
+        (Some(data), _) => Some(String::from_utf8(STANDARD.decode(data)?)?),
+        (None, Some(path)) => Some(std::fs::read_to_string(kubeconfig.with_file_name(path))?),
+        (None, None) => None,
+    })
+}
+
 impl Credentials {
     pub(crate) fn read(path: &Path) -> Result<Self, BadConfiguration> {
-        let bytes = std::fs::read(path).map_err(|error| bad(path, &error))?;
-        let config = Value::from(yaml::parse(&bytes).map_err(|why| bad(path, &why))?.node);
+        let config = kubeconfig(path)?;
         let users = config["users"].as_array().into_iter().flatten().map(|entry| {
             let name = entry["name"].as_str().unwrap_or_default();
             let credential = Credential::of(&entry["user"], path)
@@ -53,15 +99,7 @@ impl Credential {
         if !user["exec"].is_null() || !user["auth-provider"].is_null() {
             return Err("credential plugins are not supported".into());
         }
-        let content = |field: &str| -> Result<Option<String>, Box<dyn Error>> {
-            Ok(match (user[format!("{field}-data")].as_str(), user[field].as_str()) {
-                (Some(data), _) => Some(String::from_utf8(STANDARD.decode(data)?)?),
-                (None, Some(path)) => {
-                    Some(std::fs::read_to_string(kubeconfig.with_file_name(path))?)
-                }
-                (None, None) => None,
-            })
-        };
+        let content = |field: &str| content(user, field, kubeconfig);
         let pair = content("client-certificate")?.zip(content("client-key")?);
         let token = user["token"].as_str().map(str::to_owned).or(content("tokenFile")?);
         let basic = user["username"].as_str().zip(user["password"].as_str());

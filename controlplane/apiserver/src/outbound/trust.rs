@@ -34,6 +34,11 @@ pub(crate) struct Trust {
 
 /// What opens connections to a server.
 pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
+    Ok(TlsConnector::from(Arc::new(client_config(trust)?)))
+}
+
+/// Its settings, which offer HTTP/2 and HTTP/1.1.
+pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, String> {
     let text = |error: Error| error.to_string();
     let provider = Arc::new(ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
@@ -64,7 +69,7 @@ pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }
 
 fn bundle(pem: &[u8]) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), String> {

@@ -19,7 +19,7 @@ use kijabi_proto::mvccpb::KeyValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::key::is_of;
+use super::key::{ROOT, is_of};
 use super::members::{Members, StoreOverride, StoreTls};
 use super::{Encryption, Key, KeyRange, Record, Revision, StoreError, encryption};
 use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX};
@@ -33,6 +33,8 @@ pub struct Client {
     /// The stores of resources that are kept apart, by storage prefix.
     overrides: Arc<[(&'static str, Arc<Members>)]>,
     encryption: Option<Arc<Encryption>>,
+    /// What stands in the store for `/registry/`, if it is something else.
+    root: Option<Arc<str>>,
 }
 
 /// The outcome of a compare-and-swap.
@@ -79,7 +81,7 @@ impl Client {
             .iter()
             .map(|one| Ok((one.storage_prefix, Members::new(&one.endpoints, tls)?)))
             .collect::<Result<_, StoreError>>()?;
-        Ok(Self { members: Members::new(endpoints, tls)?, overrides, encryption: None })
+        Ok(Self { members: Members::new(endpoints, tls)?, overrides, encryption: None, root: None })
     }
 
     /// A client of the store that holds a resource. Reads and writes find that store by their key;
@@ -108,10 +110,41 @@ impl Client {
         Self { encryption, ..self }
     }
 
+    /// The same with all keys below `prefix` instead of `/registry`.
+    pub fn below(self, prefix: &str) -> Result<Self, StoreError> {
+        let segments = prefix.split('/').filter(|segment| !segment.is_empty());
+        let root = segments.fold("/".to_owned(), |root, segment| root + segment + "/");
+        if root == ROOT {
+            return Ok(self);
+        }
+        // Differs from Kubernetes: it binds encrypted objects to their whole key, and this would not.
+        if self.encryption.is_some() {
+            let why = "--etcd-prefix must be /registry when objects are encrypted at rest";
+            return Err(StoreError::Other(why.into()));
+        }
+        Ok(Self { root: Some(root.into()), ..self })
+    }
+
+    /// A key as the store has it.
+    pub(super) fn outer(&self, key: Bytes) -> Bytes {
+        match (&self.root, key.strip_prefix(ROOT.as_bytes())) {
+            (Some(root), Some(rest)) => [root.as_bytes(), rest].concat().into(),
+            _ => key,
+        }
+    }
+
+    /// A copy of a key of the store, as the rest of the server knows it.
+    pub(super) fn inner(&self, key: &[u8]) -> Bytes {
+        match self.root.as_ref().and_then(|root| key.strip_prefix(root.as_bytes())) {
+            Some(rest) => [ROOT.as_bytes(), rest].concat().into(),
+            None => Bytes::copy_from_slice(key),
+        }
+    }
+
     /// What the store says of a key, as it was before it was encrypted.
     pub(super) fn record(&self, kv: KeyValue) -> Record {
         // Slices of the whole response are copied: one small object must not keep a page alive.
-        let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
+        let (key, value) = (self.inner(&kv.key), Bytes::copy_from_slice(&kv.value));
         let opened = self.encryption.as_ref().and_then(|one| one.open(&key, &value));
         let (value, is_stale) = opened.map_or((value, false), |one| (one.value, one.is_stale));
         Record { key, value, revision: Revision(kv.mod_revision), lease: kv.lease, is_stale }
@@ -209,13 +242,18 @@ impl Client {
             Some(encryption) => encryption.seal(&key.bytes(), value)?,
             None => value,
         };
-        let put = PutRequest { key: key.bytes(), value: value.into(), lease, ..Default::default() };
+        let put = PutRequest {
+            key: self.outer(key.bytes()),
+            value: value.into(),
+            lease,
+            ..Default::default()
+        };
         self.swap(key, expected, request_op::Request::RequestPut(put)).await
     }
 
     /// Removes the object if its last write was `expected`.
     pub async fn delete(&self, key: &Key, expected: Revision) -> Result<Cas, StoreError> {
-        let delete = DeleteRangeRequest { key: key.bytes(), ..Default::default() };
+        let delete = DeleteRangeRequest { key: self.outer(key.bytes()), ..Default::default() };
         self.swap(key, expected, request_op::Request::RequestDeleteRange(delete)).await
     }
 
@@ -228,7 +266,7 @@ impl Client {
         let unchanged = Compare {
             result: compare::CompareResult::Equal.into(),
             target: compare::CompareTarget::Mod.into(),
-            key: key.bytes(),
+            key: self.outer(key.bytes()),
             target_union: Some(compare::TargetUnion::ModRevision(expected.0)),
             ..Default::default()
         };
@@ -269,7 +307,7 @@ impl Client {
         write: request_op::Request,
     ) -> Result<TxnResponse, StoreError> {
         let read = request_op::Request::RequestRange(RangeRequest {
-            key: key.bytes(),
+            key: self.outer(key.bytes()),
             limit: 1,
             ..range()
         });
@@ -336,9 +374,12 @@ impl Client {
 
     async fn range_once(
         &self,
-        request: tonic::Request<RangeRequest>,
+        mut request: tonic::Request<RangeRequest>,
     ) -> Result<RangeResponse, Status> {
         let members = self.members_for(&request.get_ref().key);
+        let asked = request.get_mut();
+        asked.key = self.outer(std::mem::take(&mut asked.key));
+        asked.range_end = self.outer(std::mem::take(&mut asked.range_end));
         members.call(|channel| async move { kv(channel).range(request).await }).await
     }
 }

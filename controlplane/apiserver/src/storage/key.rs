@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::StoreError;
 
-const ROOT: &str = "/registry/";
+pub(super) const ROOT: &str = "/registry/";
 
 /// Whether `key` belongs to the resource with this storage prefix.
 pub(super) fn is_of(key: &[u8], prefix: &str) -> bool {

@@ -58,8 +58,8 @@ impl Feed {
     ) -> Result<Self, StoreError> {
         let (requests, queue) = mpsc::channel(WATCH_REQUEST_QUEUE_MAX);
         let create = WatchCreateRequest {
-            key: range.start(),
-            range_end: range.end(),
+            key: client.outer(range.start()),
+            range_end: client.outer(range.end()),
             start_revision: after.0 + 1,
             progress_notify: true,
             fragment: true,
@@ -140,7 +140,7 @@ fn change(client: &Client, event: Event) -> Result<KeyEvent, StoreError> {
     let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
     Ok(KeyEvent {
         revision: Revision(kv.mod_revision),
-        key: Bytes::copy_from_slice(&kv.key),
+        key: client.inner(&kv.key),
         now: (!removed).then(|| client.record(kv)),
     })
 }
