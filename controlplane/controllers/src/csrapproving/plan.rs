@@ -81,21 +81,39 @@ pub(super) fn check_serving(
     let labels = node.metadata.labels.as_ref();
     let runs_api_server = labels.is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
     let is_api_server = |one: &str| !runs_api_server && cluster.api_servers.contains(one);
-    for dns in &request.dns_names {
-        let is_taken = others.iter().any(|other| other.metadata.name.as_ref() == Some(dns));
-        if !is_own_name(name, dns) || is_taken || is_api_server(dns) {
-            return Err(format!("{dns} is not a name of the node"));
+    let mut addresses = request.ip_addresses.clone();
+    for asked in &request.dns_names {
+        let dns = canonical(asked);
+        let is_taken = others.iter().any(|other| other.metadata.name.as_ref() == Some(&dns));
+        if !is_own_name(name, &dns) || is_taken || is_api_server(&dns) {
+            return Err(format!("{asked} is not a name of the node"));
         }
+        // Some clients compare the address that they dial with the DNS names, too.
+        addresses.extend(dns.parse::<IpAddr>());
     }
-    for address in &request.ip_addresses {
-        let is_taken = others.iter().any(|other| has_address(other, *address))
-            || cluster.services.iter().any(|service| is_service_at(service, *address));
-        let is_own = has_address(node, *address) && !address.is_loopback();
+    for asked in addresses {
+        let address = asked.to_canonical();
+        let is_taken = others.iter().any(|other| has_address(other, address))
+            || cluster.services.iter().any(|service| is_service_at(service, address));
+        let is_local = address.is_loopback() || address.is_unspecified();
+        let is_own = has_address(node, address) && !is_local;
         if !is_own || is_taken || is_api_server(&address.to_string()) {
-            return Err(format!("{address} is not an address of the node alone"));
+            return Err(format!("{asked} is not an address of the node alone"));
         }
     }
     Ok(())
+}
+
+/// One spelling for all that TLS clients take for the same host.
+fn canonical(host: &str) -> String {
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().to_string(),
+        Err(_) => host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase(),
+    }
+}
+
+fn is_address(text: &str, wanted: IpAddr) -> bool {
+    text.parse::<IpAddr>().is_ok_and(|address| address.to_canonical() == wanted)
 }
 
 /// The node's name, with a domain behind or without one. A node may choose its name when it joins, so
@@ -104,22 +122,26 @@ fn is_own_name(name: &str, dns: &str) -> bool {
     let starts = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
+    // No wildcards, and nothing else that a client might read as another name.
+    let is_plain = |label: &str| {
+        !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
+    };
     let mut labels = dns.split('.');
     let is_reserved = matches!(labels.next(), Some("localhost" | "kubernetes"))
         || labels.any(|label| label == "svc");
-    !is_reserved && (starts(dns, name) || starts(name, dns))
+    dns.split('.').all(is_plain) && !is_reserved && (starts(dns, name) || starts(name, dns))
 }
 
 fn has_address(node: &Node, wanted: IpAddr) -> bool {
     let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-    addresses.into_iter().flatten().any(|one| one.address.parse() == Ok(wanted))
+    addresses.into_iter().flatten().any(|one| is_address(&one.address, wanted))
 }
 
 fn is_service_at(service: &Service, wanted: IpAddr) -> bool {
     let Some(spec) = &service.spec else { return false };
     let lists = [&spec.cluster_ips, &spec.external_ips];
     let mut all = lists.into_iter().flatten().flatten().chain(&spec.cluster_ip);
-    all.any(|one| one.parse() == Ok(wanted))
+    all.any(|one| is_address(one, wanted))
 }
 
 /// The hosts of the API servers: those in the cluster's description and those behind its service.
@@ -132,12 +154,12 @@ pub(super) fn api_servers(
     let hosts = urls.filter_map(|word| word.trim_matches(['"', '\'']).strip_prefix("https://"));
     let host = |authority: &str| {
         let authority = authority.split('/').next().unwrap_or_default();
-        let bare = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-        bare.trim_matches(['[', ']']).to_owned()
+        let bare = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+        canonical(bare.map_or(authority, |(host, _)| host).trim_matches(['[', ']']))
     };
     let subsets = service.into_iter().flat_map(|one| one.subsets.iter().flatten());
     let addresses = subsets.flat_map(|subset| subset.addresses.iter().flatten());
-    hosts.map(host).chain(addresses.map(|one| one.ip.clone())).collect()
+    hosts.map(host).chain(addresses.map(|one| canonical(&one.ip))).collect()
 }
 
 #[cfg(test)]
@@ -242,5 +264,40 @@ mod tests {
         };
         let (_, request) = parsed(&["cp", "192.0.2.9"], "system:node:cp");
         assert_eq!(check_serving("cp", &request, &control_plane), Ok(()));
+    }
+
+    #[test]
+    fn another_spelling_of_a_foreign_host_is_refused() {
+        let service = json!({"spec": {"clusterIP": "10.96.0.1"}});
+        let services = [Arc::new(serde_json::from_value::<Service>(service).unwrap())];
+        let info = json!({"data": {"kubeconfig": "server: https://K8s.Example.com.:6443
+            server: https://[2001:DB8:0::1] server: https://192.0.2.9"}});
+        let info: ConfigMap = serde_json::from_value(info).unwrap();
+        for (who, reported, asked, fine) in [
+            ("w1", "192.0.2.1", "W1.Example.com.", true),
+            ("w1", "192.0.2.1", "::ffff:192.0.2.1", true),
+            ("w1", "2001:db8::2", "2001:db8::2", true),
+            ("w1", "::ffff:10.96.0.1", "::ffff:10.96.0.1", false),
+            ("w1", "::ffff:192.0.2.9", "::ffff:192.0.2.9", false),
+            ("w1", "::ffff:192.0.2.2", "::ffff:192.0.2.2", false),
+            ("w1", "::ffff:127.0.0.1", "::ffff:127.0.0.1", false),
+            ("w1", "2001:db8::1", "2001:db8::1", false),
+            ("w1", "0.0.0.0", "0.0.0.0", false),
+            ("w1", "192.0.2.1", "w1.kube-system.SVC", false),
+            ("w1", "192.0.2.1", "w1.*", false),
+            ("w1", "192.0.2.1", "w1.*.com", false),
+            ("w1", "192.0.2.1", "*.w1", false),
+            ("k8s", "192.0.2.1", "k8s.EXAMPLE.com", false),
+            ("k8s", "192.0.2.1", "k8s.example.com.", false),
+            ("k8s", "192.0.2.1", "k8s.example.com..", false),
+            ("w2", "192.0.2.1", "w2.LAN", false),
+            ("10", "192.0.2.1", "10.96.0.1.", false),
+        ] {
+            let nodes = [node(who, reported, json!({})), node("w2.lan", "192.0.2.2", json!({}))];
+            let api_servers = api_servers(Some(&info), None);
+            let cluster = Cluster { nodes: &nodes, services: &services, api_servers };
+            let (_, request) = parsed(&[asked], &format!("system:node:{who}"));
+            assert_eq!(check_serving(who, &request, &cluster).is_ok(), fine, "{who} {asked}");
+        }
     }
 }
