@@ -138,6 +138,10 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
         Ok(schedule) => schedule,
         Err(told) => return steps.told.push(told),
     };
+    if schedule.next(now).is_none() {
+        let message = format!("invalid schedule: {} : no date matches it", spec.schedule);
+        return steps.told.push(Told(EventType::Warning, "InvalidSchedule", message));
+    }
     let last = steps.status.last_schedule_time.as_ref().map(|at| at.0);
     let created = cron.metadata.creation_timestamp.as_ref().map(|at| at.0);
     // After the clock was set back, times that have had their job get no second one.
@@ -226,6 +230,17 @@ mod tests {
                 "status": {"conditions": conditions, "startTime": time, "completionTime": completed}}))
             .unwrap(),
         )
+    }
+
+    #[test]
+    fn a_date_that_never_occurs_is_reported() {
+        for (schedule, reasons) in [("0 0 31 2 *", vec!["InvalidSchedule"]), ("0 0 29 2 *", vec![])]
+        {
+            let cron = cron(json!({"schedule": schedule}), None);
+            let steps = plan(&cron, &[], |_| false, at("01:00:00"));
+            assert_eq!(steps.told.iter().map(|told| told.1).collect::<Vec<_>>(), reasons);
+            assert_eq!(steps.start, None);
+        }
     }
 
     #[test]
