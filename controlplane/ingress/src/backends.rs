@@ -3,15 +3,21 @@
 //! Owns: from names to addresses, by what the watches have told. Pods are asked directly, not through
 //! the service's address: so each request may go to another one, and one that refuses is passed over.
 
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::IngressBackend;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_client::{Cache, Key};
 use kijabi_common::rng;
+use kube::ResourceExt as _;
 
-use crate::routes::{Port, Target};
+use crate::annotations::{SHARE_WITH, is_shared_with};
+use crate::failure::Failure;
+use crate::limits::{HOPS_MAX, TRIES_MAX};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const BY_SERVICE: &str = "service";
@@ -25,12 +31,46 @@ pub(crate) struct Backends {
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
 }
 
+/// A service and its port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) service: Key,
+    pub(crate) port: Port,
+}
+
+/// A port of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Name(String),
+    Number(i32),
+}
+
 /// Who answers for a target.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Endpoints {
-    /// In the order in which they are tried.
-    pub(crate) addresses: Vec<SocketAddr>,
+    /// Each `host:port`, in the order in which they are tried.
+    pub(crate) addresses: Vec<String>,
     pub(crate) speaks_http2: bool,
+    pub(crate) is_external: bool,
+}
+
+impl Target {
+    pub(crate) fn of(namespace: &str, backend: &IngressBackend) -> Option<Self> {
+        let service = backend.service.as_ref()?;
+        let port = service.port.as_ref()?;
+        let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
+        let port = name.or_else(|| port.number.map(Port::Number))?;
+        Some(Self { service: Key::new(namespace, &service.name), port })
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => f.write_str(name),
+            Self::Number(number) => write!(f, "{number}"),
+        }
+    }
 }
 
 // === impl Backends ===
@@ -42,31 +82,91 @@ impl Backends {
     }
 
     /// The ready endpoints of a target, from any of them on.
-    pub(crate) fn find(&self, target: &Target) -> Option<Endpoints> {
-        let service = self.services.get(&target.service)?;
-        let mut ports = service.spec.as_ref()?.ports.iter().flatten();
-        let port = ports.find(|port| match &target.port {
-            Port::Name(name) => port.name.as_ref() == Some(name),
-            Port::Number(number) => port.port == *number,
-        })?;
+    pub(crate) fn find(&self, first: &Target) -> Result<Endpoints, Failure> {
+        let mut target = first.clone();
+        for _ in 0..=HOPS_MAX {
+            let service = self.services.get(&target.service);
+            let (own, asked_by) = (&target.service.namespace, &first.service.namespace);
+            let list = service.as_ref().and_then(|it| it.annotations().get(SHARE_WITH));
+            // The controller is not subject to network policies, so the other namespace has to agree.
+            if own != asked_by && !list.is_some_and(|list| is_shared_with(list, asked_by)) {
+                let why = format!("needs {} to have {SHARE_WITH}: {asked_by}", target.service);
+                return Err(Failure::ExternalName(first.service.clone(), why));
+            }
+            let spec = service.as_ref().and_then(|it| it.spec.as_ref());
+            let spec = spec.ok_or_else(|| Failure::NoService(target.service.clone()))?;
+            let ports = spec.ports.iter().flatten();
+            let mut ports = ports.filter(|it| it.protocol.as_deref().is_none_or(|it| it == "TCP"));
+            let port = ports.find(|port| match &target.port {
+                Port::Name(name) => port.name.as_ref() == Some(name),
+                Port::Number(number) => port.port == *number,
+            });
+            let no_port = || Failure::NoPort(target.service.clone(), target.port.clone());
+            if spec.type_.as_deref() != Some("ExternalName") {
+                return self.pods(&target, port.ok_or_else(no_port)?);
+            }
+            let number = external_port(&target.port, port).ok_or_else(no_port)?;
+            let name = spec.external_name.as_deref().unwrap_or_default();
+            let labels: Vec<&str> = name.split('.').collect();
+            let [service, namespace, "svc", ..] = labels.as_slice() else {
+                let addresses = vec![format!("{name}:{number}")];
+                let speaks_http2 = port.is_some_and(speaks_http2);
+                return Ok(Endpoints { addresses, speaks_http2, is_external: true });
+            };
+            target = Target { service: Key::new(*namespace, *service), port: Port::Number(number) };
+        }
+        Err(Failure::Loop)
+    }
+
+    fn pods(&self, target: &Target, port: &ServicePort) -> Result<Endpoints, Failure> {
         let name = port.name.as_deref().unwrap_or_default();
-        let mut addresses = Vec::new();
+        let (mut addresses, mut has_any) = (Vec::new(), false);
         for slice in self.slices.indexed(BY_SERVICE, &target.service.to_string()) {
             let mut ports = slice.ports.iter().flatten();
             let port = ports.find(|it| it.name.as_deref().unwrap_or_default() == name);
             let Some(number) = port.and_then(|it| u16::try_from(it.port?).ok()) else { continue };
             for endpoint in slice.endpoints.iter().flatten() {
+                has_any = true;
                 let is_ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
                 let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
                 let address = address.filter(|_| is_ready);
                 addresses.extend(address.map(|address| SocketAddr::new(address, number)));
             }
         }
-        if !addresses.is_empty() {
-            let first = rng::below(addresses.len() as u64) as usize;
-            addresses.rotate_left(first);
+        if !has_any {
+            return Err(Failure::NoEndpoints(target.service.clone(), target.port.clone()));
         }
-        Some(Endpoints { addresses, speaks_http2: port.app_protocol.as_deref() == Some(HTTP2) })
+        if addresses.is_empty() {
+            return Err(Failure::NotReady(target.service.clone()));
+        }
+        let first = rng::below(addresses.len() as u64) as usize;
+        addresses.rotate_left(first);
+        let addresses = addresses.iter().take(TRIES_MAX).map(ToString::to_string).collect();
+        Ok(Endpoints { addresses, speaks_http2: speaks_http2(port), is_external: false })
+    }
+
+    /// Whether an address is that of a Service or of a pod behind one.
+    pub(crate) fn is_in_cluster(&self, address: IpAddr) -> bool {
+        let is_it = |text: &String| text.parse::<IpAddr>() == Ok(address);
+        let (services, slices) = (self.services.all(), self.slices.all());
+        let specs = services.iter().filter_map(|service| service.spec.as_ref());
+        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+        let pods = endpoints.filter(|it| it.target_ref.is_some()).flat_map(|it| &it.addresses);
+        specs.flat_map(|spec| spec.cluster_ips.iter().flatten()).chain(pods).any(is_it)
+    }
+}
+
+fn speaks_http2(port: &ServicePort) -> bool {
+    port.app_protocol.as_deref() == Some(HTTP2)
+}
+
+/// An ExternalName Service need not list its ports.
+fn external_port(asked: &Port, listed: Option<&ServicePort>) -> Option<i32> {
+    match (listed, asked) {
+        (Some(ServicePort { target_port: Some(IntOrString::Int(number @ 1..)), .. }), _)
+        | (None, Port::Number(number)) => Some(*number),
+        (Some(listed), _) => Some(listed.port),
+        (None, Port::Name(_)) => None,
     }
 }
 
@@ -92,15 +192,33 @@ mod tests {
             "endpoints": [{"addresses": ["172.16.0.2"]},
                 {"addresses": ["172.16.0.3"], "conditions": {"ready": false}}]});
         backends.slices.upsert(serde_json::from_value(slice).unwrap());
-        let find = |name: &str, port: Port| {
-            let found = backends.find(&Target { service: Key::new("a", name), port })?;
-            let addresses: Vec<_> = found.addresses.iter().map(ToString::to_string).collect();
-            Some((addresses.join(","), found.speaks_http2))
+        for (namespace, name, to) in [
+            ("a", "alias", "web.a.svc.cluster.local"),
+            ("b", "alias", "web.a.svc.cluster.local"),
+            ("a", "far", "far.example"),
+            ("a", "round", "round.a.svc"),
+        ] {
+            let service = json!({"metadata": {"namespace": namespace, "name": name},
+                "spec": {"type": "ExternalName", "externalName": to}});
+            backends.services.upsert(serde_json::from_value(service).unwrap());
+        }
+        let find = |namespace: &str, name: &str, port: Port| match backends
+            .find(&Target { service: Key::new(namespace, name), port })
+        {
+            Ok(found) => format!("{} {}", found.addresses.join(","), found.speaks_http2),
+            Err(failure) => failure.class().1.to_owned(),
         };
-        let name = |name: &str| Port::Name(name.to_owned());
-        assert_eq!(find("web", Port::Number(80)), Some(("172.16.0.2:8080".to_owned(), false)));
-        assert_eq!(find("web", name("rpc")), Some(("172.16.0.2:8081".to_owned(), true)));
-        assert_eq!(find("web", Port::Number(8080)), None);
-        assert_eq!(find("other", Port::Number(80)), None);
+        assert_eq!(find("a", "web", Port::Number(80)), "172.16.0.2:8080 false");
+        assert_eq!(find("a", "web", Port::Name("rpc".to_owned())), "172.16.0.2:8081 true");
+        assert_eq!(find("a", "web", Port::Number(8080)), "no_port");
+        assert_eq!(find("a", "other", Port::Number(80)), "no_service");
+        assert_eq!(find("a", "alias", Port::Number(80)), "172.16.0.2:8080 false");
+        assert_eq!(find("a", "far", Port::Number(81)), "far.example:81 false");
+        assert_eq!(find("a", "round", Port::Number(80)), "loop");
+        assert_eq!(find("b", "alias", Port::Number(80)), "external_name");
+        let mut shared = Service::clone(&backends.services.get(&Key::new("a", "web")).unwrap());
+        shared.annotations_mut().insert(SHARE_WITH.to_owned(), "b".to_owned());
+        backends.services.upsert(shared);
+        assert_eq!(find("b", "alias", Port::Number(80)), "172.16.0.2:8080 false");
     }
 }

@@ -1,7 +1,7 @@
 //! Which certificate a client is shown: those of the Secrets that Ingresses name, by host.
 //!
-//! Owns: reading them, and one of its own for everybody else, which nobody will trust. A Secret that
-//! holds no usable certificate is told of in the log and passed over.
+//! Every other host gets a self-signed one. A Secret of any type will do if it has `tls.crt` and
+//! `tls.key`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,16 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::report::Problem;
+use crate::routes::{Routes, wildcard};
+
+const OWN_NAME: &str = "Kijabi Ingress default certificate";
+
 /// Certificates by host name; those of `*.example.org` stand for one label more.
 type ByHost = BTreeMap<String, Arc<CertifiedKey>>;
 
 /// What was read of each Secret, with its version.
-type Read = BTreeMap<Key, (String, Option<Arc<CertifiedKey>>)>;
+type Read = BTreeMap<Key, (String, Result<Arc<CertifiedKey>, String>)>;
 
 /// What is shown to clients.
 #[derive(Debug)]
@@ -34,9 +39,14 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     pub(crate) fn new() -> Result<Arc<Self>, crate::Error> {
-        let own = rcgen::generate_simple_self_signed(["ingress.invalid".to_owned()])
-            .map_err(|error| crate::Error::Certificate(error.to_string()))?;
-        let own = certified(own.cert.pem().as_bytes(), own.signing_key.serialize_pem().as_bytes());
+        let make = || -> Result<(String, String), rcgen::Error> {
+            let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()])?;
+            params.distinguished_name.push(rcgen::DnType::CommonName, OWN_NAME);
+            let key = rcgen::KeyPair::generate()?;
+            Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
+        };
+        let (cert, key) = make().map_err(|error| crate::Error::Certificate(error.to_string()))?;
+        let own = certified(cert.as_bytes(), key.as_bytes());
         let own = own.map_err(crate::Error::Certificate)?;
         Ok(Arc::new(Self { by_host: RwLock::default(), read: RwLock::default(), own }))
     }
@@ -46,16 +56,25 @@ impl Certificates {
         &self,
         ingresses: impl IntoIterator<Item = &'a Ingress>,
         secrets: &Cache<Secret>,
-    ) {
+        routes: &Routes,
+    ) -> Vec<Problem> {
+        let mut problems = Vec::new();
         let (mut by_host, mut read) = (ByHost::new(), Read::new());
         for ingress in ingresses {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
             let Some(spec) = &ingress.spec else { continue };
             for tls in spec.tls.iter().flatten() {
-                let Some(name) = &tls.secret_name else { continue };
-                let key = Key::new(namespace, name);
-                let Some(certificate) = self.certificate(&key, secrets, &mut read) else {
+                let Some(name) = tls.secret_name.as_ref().filter(|it| !it.is_empty()) else {
                     continue;
+                };
+                let key = Key::new(namespace, name);
+                let certificate = match self.certificate(&key, secrets, &mut read) {
+                    Ok(certificate) => certificate,
+                    Err(error) => {
+                        let message = format!("No certificate from Secret {key}: {error}");
+                        problems.push(Problem::new(&Key::of(ingress), "BadCertificate", message));
+                        continue;
+                    }
                 };
                 let named = tls.hosts.iter().flatten().cloned();
                 let mut hosts: Vec<String> = named.collect();
@@ -65,12 +84,15 @@ impl Certificates {
                 }
                 for host in hosts {
                     let host = host.to_ascii_lowercase();
-                    by_host.entry(host).or_insert_with(|| certificate.clone());
+                    if routes.admits(&host, namespace) {
+                        by_host.entry(host).or_insert_with(|| certificate.clone());
+                    }
                 }
             }
         }
         *self.by_host.write() = Arc::new(by_host);
         *self.read.write() = read;
+        problems
     }
 
     fn certificate(
@@ -78,30 +100,26 @@ impl Certificates {
         key: &Key,
         secrets: &Cache<Secret>,
         read: &mut Read,
-    ) -> Option<Arc<CertifiedKey>> {
-        let secret = secrets.get(key)?;
+    ) -> Result<Arc<CertifiedKey>, String> {
+        let secret = secrets.get(key).ok_or("it does not exist")?;
         let version = secret.metadata.resource_version.clone().unwrap_or_default();
         let known = self.read.read().get(key).filter(|(seen, _)| *seen == version).cloned();
-        let (_, certificate) = read.entry(key.clone()).or_insert_with(|| {
-            known.unwrap_or_else(|| {
-                let certificate = of_secret(&secret);
-                if let Err(error) = &certificate {
-                    tracing::warn!(secret = %key, error, "no certificate for an Ingress");
-                }
-                (version, certificate.ok())
-            })
-        });
+        let (_, certificate) = read
+            .entry(key.clone())
+            .or_insert_with(|| known.unwrap_or_else(|| (version, of_secret(&secret))));
         certificate.clone()
     }
 
-    /// The certificate for a host; any name is as good as none for one that nobody has.
-    fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
+    /// The certificate that an Ingress gives a host.
+    pub(crate) fn of_host(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let by_host = self.by_host.read().clone();
+        let found = by_host.get(host).or_else(|| by_host.get(&wildcard(host)?));
+        found.or_else(|| by_host.get("")).cloned()
+    }
+
+    fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
         let host = host.unwrap_or_default().to_ascii_lowercase();
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-        let found =
-            by_host.get(&host).or_else(|| by_host.get(&wildcard?)).or_else(|| by_host.get(""));
-        found.unwrap_or(&self.own).clone()
+        self.of_host(&host).unwrap_or_else(|| self.own.clone())
     }
 }
 
@@ -122,18 +140,17 @@ fn of_secret(secret: &Secret) -> Result<Arc<CertifiedKey>, String> {
 fn certified(cert_pem: &[u8], key_pem: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert_pem).collect();
     let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
-    if chain.is_empty() {
-        return Err("tls.crt has no certificate".to_owned());
-    }
+    let leaf = chain.first().ok_or("tls.crt has no certificate")?;
     let key =
         PrivateKeyDer::from_pem_slice(key_pem).map_err(|error| format!("tls.key: {error}"))?;
     let key = any_supported_type(&key).map_err(|error| format!("tls.key: {error}"))?;
-    let certified = CertifiedKey::new(chain, key);
-    match certified.keys_match() {
-        Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {}
-        Err(error) => return Err(error.to_string()),
+    // The check of rustls itself refuses version 1 certificates.
+    let (_, leaf) =
+        x509_parser::parse_x509_certificate(leaf).map_err(|error| format!("tls.crt: {error}"))?;
+    if key.public_key().is_some_and(|public| *public != *leaf.public_key().raw) {
+        return Err("tls.key is not the key of the first certificate in tls.crt".to_owned());
     }
-    Ok(Arc::new(certified))
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
 #[cfg(test)]
@@ -170,7 +187,10 @@ mod tests {
                 {"hosts": ["*.example"], "secretName": "wild"}, {"hosts": ["x"], "secretName": "no"}]}}))
         .unwrap();
         let certificates = Certificates::new().unwrap();
-        certificates.follow([&ingress], &secrets);
+        let problems = certificates.follow([&ingress], &secrets, &Routes::default());
+        let messages: Vec<_> = problems.iter().map(|it| it.message.as_str()).collect();
+        let broken = "No certificate from Secret a/broken: it has no tls.key";
+        assert_eq!(messages, [broken, "No certificate from Secret a/no: it does not exist"]);
         let shown = |host: Option<&str>| certificates.find(host).cert[0].to_vec();
         let own = certificates.own.cert[0].to_vec();
         assert_ne!(shown(Some("one.example")), shown(Some("two.example")));
@@ -178,7 +198,15 @@ mod tests {
         for nobody in [Some("a.two.example"), Some("x"), None] {
             assert_eq!(shown(nobody), own, "{nobody:?}");
         }
-        certificates.follow([], &secrets);
+        certificates.follow([], &secrets, &Routes::default());
         assert_eq!(shown(Some("one.example")), own);
+    }
+
+    #[test]
+    fn the_key_of_another_certificate_is_refused() {
+        let mut mixed = secret("mixed", "x");
+        let other = secret("other", "x").data.unwrap().remove("tls.key").unwrap();
+        mixed.data.as_mut().unwrap().insert("tls.key".to_owned(), other);
+        assert!(of_secret(&mixed).unwrap_err().starts_with("tls.key is not the key"));
     }
 }

@@ -1,78 +1,95 @@
-//! One request on its way to a pod, and its answer on the way back.
-//!
-//! Owns: the headers that tell a pod who asked, other pods when one refuses, and connections that go
-//! over to another protocol, such as WebSocket. What a client says of itself in those headers is not
-//! believed.
+//! One request: its rule, redirects, access rules, the backend's answer, and a change of protocol such
+//! as WebSocket.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::uri::{Authority, Scheme};
-use http::{Request, Response, StatusCode, Uri, Version};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Empty, Full};
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
+use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::RwLock;
-use tokio::sync::Notify;
 
+use crate::access;
+use crate::annotations::Settings;
 use crate::backends::Backends;
-use crate::limits::{ANSWER_MAX, CONNECT_MAX, IDLE_MAX, IDLE_TIME, TRIES_MAX};
-use crate::routes::Routes;
+use crate::body::{self, Body, Progress};
+use crate::certificates::Certificates;
+use crate::failure::Failure;
+use crate::headers::{self, Host};
+use crate::limits::{ANSWER_MAX, CONNECT_MAX, HOPS_MAX};
+use crate::metrics::Meter;
+use crate::path::{self, Path};
+use crate::places::Place;
+use crate::routes::{Found, Routes};
+use crate::site::Rule;
+use crate::upstream::{Call, Protocol, Upstream};
 
-pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
-
-/// Headers that belong to one connection, not to the request.
-const OF_CONNECTIONS: [HeaderName; 6] = [
-    header::CONNECTION,
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-    HeaderName::from_static("keep-alive"),
-];
+const NAME: HeaderValue = HeaderValue::from_static("kijabi");
+/// Marks requests to external names, which may lead back here (RFC 8586).
+const LOOP: &str = "cdn-loop";
+/// Certificate authorities fetch this over plain HTTP.
+const ACME: &str = "/.well-known/acme-challenge";
 
 /// The connection that a request came by.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Origin {
-    pub(crate) client: SocketAddr,
+    pub(crate) client: IpAddr,
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
+    pub(crate) place: Arc<Place>,
 }
+
+impl Origin {
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+}
+
+/// A request, as far as it is understood.
+struct Asked<'a> {
+    host: Host,
+    path: Path<'a>,
+    uri: &'a http::Uri,
+    from: &'a Origin,
+}
+
+impl Asked<'_> {
+    fn request_uri(&self) -> &str {
+        self.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str)
+    }
+}
+
+type Answer = Result<Response<Body>, Failure>;
 
 /// Finds and asks the pods.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     routes: RwLock<Arc<Routes>>,
     backends: Backends,
-    http1: Client<HttpConnector, Body>,
-    http2: Client<HttpConnector, Body>,
+    certificates: Arc<Certificates>,
+    upstream: Upstream,
+    https_port: u16,
+    /// Counts the requests that no Ingress has a rule for.
+    unmatched: Arc<Meter>,
     shutdown: Shutdown,
 }
 
-// === impl Forwarder ===
-
 impl Forwarder {
-    pub(crate) fn new(backends: Backends, shutdown: Shutdown) -> Self {
-        let client = |http2_only| {
-            let mut connector = HttpConnector::new();
-            connector.set_nodelay(true);
-            connector.set_connect_timeout(Some(CONNECT_MAX));
-            Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_idle_timeout(IDLE_TIME)
-                .pool_max_idle_per_host(IDLE_MAX)
-                .http2_only(http2_only)
-                .build(connector)
-        };
-        let routes = RwLock::default();
-        Self { routes, backends, http1: client(false), http2: client(true), shutdown }
+    pub(crate) fn new(
+        backends: Backends,
+        certificates: Arc<Certificates>,
+        https_port: u16,
+        shutdown: Shutdown,
+    ) -> Self {
+        let (routes, upstream) = (RwLock::default(), Upstream::new(backends.clone()));
+        let unmatched = Meter::new(kijabi_client::Key::default());
+        Self { routes, backends, certificates, upstream, https_port, unmatched, shutdown }
     }
 
     pub(crate) fn follow(&self, routes: Routes) {
@@ -81,197 +98,216 @@ impl Forwarder {
 
     /// The answer to a request.
     pub(crate) async fn answer(&self, request: Request<Incoming>, from: Origin) -> Response<Body> {
-        let host = host_of(&request).unwrap_or_default();
-        let routes = self.routes.read().clone();
-        let Some(target) = routes.find(&host, request.uri().path()) else {
-            return text(StatusCode::NOT_FOUND, "no Ingress has a rule for this\n");
+        let (began, routes) = (clock::now(), self.routes.read().clone());
+        let (parts, body) = request.into_parts();
+        let uri = parts.uri.clone();
+        let routed = Host::of(&parts).and_then(|host| {
+            if parts.method == Method::CONNECT {
+                return Err(Failure::BadRequest("CONNECT is not supported"));
+            }
+            let path = Path::parse(uri.path()).map_err(Failure::BadRequest)?;
+            let found = routes.find(&host.name, &path).ok_or(Failure::NoRule)?;
+            Ok((Asked { host, path, uri: &uri, from: &from }, found))
+        });
+        let (meter, answer) = match routed {
+            Ok((asked, found)) => {
+                (&found.rule.site.meter, self.serve(&asked, &found, parts, body).await)
+            }
+            Err(failure) => (&self.unmatched, Err(failure)),
         };
-        let endpoints = self.backends.find(target).filter(|it| !it.addresses.is_empty());
-        let Some(endpoints) = endpoints else {
-            let why = format!("no pod of {} is ready\n", target.service);
-            return text(StatusCode::SERVICE_UNAVAILABLE, why);
-        };
-        let client = if endpoints.speaks_http2 { &self.http2 } else { &self.http1 };
-        let (forwarded, change) = forwarded(request, &host, from);
-        // Silence counts, not how long an upload takes.
-        let moved = Arc::new(Notify::new());
-        let told = moved.clone();
-        let tell = move |frame| {
-            told.notify_one();
-            frame
-        };
-        let forwarded = forwarded.map(|body| body.map_frame(tell).boxed());
-        let mut asked = std::pin::pin!(ask(client, forwarded, &endpoints.addresses));
-        let answered = loop {
-            tokio::select! {
-                answered = asked.as_mut() => break Some(answered),
-                () = moved.notified() => {}
-                () = tokio::time::sleep(ANSWER_MAX) => break None,
+        let (mut response, cause) = match answer {
+            Ok(response) => (response, ""),
+            Err(failure) => {
+                tracing::debug!(%failure, client = %from.client, "a request to an Ingress failed");
+                (failed(&failure), failure.class().1)
             }
         };
-        match answered {
-            Some(Ok(response)) => self.returned(response, change),
-            Some(Err(error)) => {
-                tracing::debug!(%error, service = %target.service, "a pod gave no answer");
-                text(StatusCode::BAD_GATEWAY, "the service gave no answer\n")
-            }
-            None => text(StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time\n"),
-        }
+        response.headers_mut().entry(header::SERVER).or_insert(NAME);
+        meter.count(response.status(), cause, began.elapsed());
+        response
     }
 
-    fn returned(
+    async fn serve(
         &self,
-        mut response: Response<Incoming>,
-        change: Option<UpgradeRequest>,
-    ) -> Response<Body> {
-        let is_changed = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        let protocol = response.headers().get(header::UPGRADE).cloned();
-        strip(response.headers_mut());
-        match change.filter(|_| is_changed) {
-            Some(UpgradeRequest { client, .. }) => {
-                let server = hyper::upgrade::on(&mut response);
-                tasks::spawn_until("ingress-stream", self.shutdown.clone(), join(client, server));
-                upgrade(response.headers_mut(), protocol);
-                response.map(|_| empty())
-            }
-            None if is_changed => {
-                text(StatusCode::BAD_GATEWAY, "the service changes the protocol unasked\n")
-            }
-            None => response.map(|body| body.boxed()),
+        asked: &Asked<'_>,
+        found: &Found<'_>,
+        mut parts: Parts,
+        body: Incoming,
+    ) -> Answer {
+        if let Some(site) = found.guards.iter().find(|site| site.is_refused()) {
+            return Err(Failure::Refused(site.key.clone()));
         }
-    }
-}
-
-/// A client that wants to speak another protocol.
-struct UpgradeRequest {
-    client: OnUpgrade,
-    protocol: HeaderValue,
-}
-
-/// Asks one pod after the other until one takes the connection. What has been sent is not repeated.
-async fn ask(
-    client: &Client<HttpConnector, Body>,
-    request: Request<Body>,
-    addresses: &[SocketAddr],
-) -> Result<Response<Incoming>, hyper_util::client::legacy::Error> {
-    let (parts, body) = request.into_parts();
-    // Only a request without a body can be sent anew.
-    let again = body.is_end_stream().then(|| parts.clone());
-    let mut next = Request::from_parts(parts, body);
-    let mut rest = addresses.iter().take(TRIES_MAX);
-    let mut address = rest.next();
-    loop {
-        if let Some(address) = address {
-            *next.uri_mut() = at(next.uri(), *address);
+        let (rule, settings) = (found.rule, &found.rule.site.settings);
+        // Before a password is asked for.
+        if let Some(location) = self.https_location(asked, rule) {
+            return redirect(StatusCode::PERMANENT_REDIRECT, &location);
         }
-        let error = match client.request(next).await {
-            Err(error) if error.is_connect() => error,
-            outcome => return outcome,
+        for site in &found.guards {
+            access::check(&site.settings, site.users.as_ref(), asked.from.client, &parts.headers)
+                .await?;
+        }
+        if let Some((code, location)) = redirection(asked, settings) {
+            return redirect(code, &location);
+        }
+        let uri = match settings.rewrite.as_ref().filter(|_| rule.pattern.rewrites) {
+            Some(rewrite) => {
+                let regex = rule.pattern.regex.as_ref();
+                let captures = regex.and_then(|regex| regex.captures(&asked.path.normal));
+                let uri = rewrite.apply(captures.as_ref(), asked.uri.query());
+                if rewrite.is_redirect() {
+                    return redirect(StatusCode::FOUND, &uri);
+                }
+                // A capture may begin or end in the middle of a segment.
+                let new_path = path::decode(uri.split('?').next().unwrap_or_default().as_bytes());
+                path::lenient(&new_path)
+                    .ok_or(Failure::BadRequest("the rewritten path has a dot segment"))?;
+                uri
+            }
+            None => match asked.uri.query() {
+                Some(query) => format!("{}?{query}", asked.path.sent),
+                None => asked.path.sent.to_string(),
+            },
         };
-        address = rest.next();
-        match (&again, address) {
-            (Some(parts), Some(_)) => next = Request::from_parts(parts.clone(), empty()),
-            _ => return Err(error),
+        parts.uri = uri.parse().map_err(|_| Failure::BadRequest("the path is too long"))?;
+        self.proxy(asked, rule, parts, body).await
+    }
+
+    fn https_location(&self, asked: &Asked<'_>, rule: &Rule) -> Option<String> {
+        let (settings, host) = (&rule.site.settings, &asked.host);
+        let is_wanted = settings.force_ssl_redirect
+            || (settings.ssl_redirect && self.certificates.of_host(&host.name).is_some());
+        if asked.from.is_tls || !is_wanted || rule.pattern.text.starts_with(ACME) {
+            return None;
         }
+        let uri = asked.request_uri();
+        let uri = uri.strip_suffix('/').filter(|_| !settings.preserves_slash).unwrap_or(uri);
+        // A client that names the HTTP port reaches this machine without a port mapping.
+        let is_direct = host.port == Some(asked.from.port) && !matches!(self.https_port, 0 | 443);
+        Some(if settings.redirects_with_port || is_direct {
+            format!("https://{}:{}{uri}", host.name, self.https_port)
+        } else {
+            format!("https://{}{uri}", host.name)
+        })
+    }
+
+    async fn proxy(
+        &self,
+        asked: &Asked<'_>,
+        rule: &Rule,
+        mut parts: Parts,
+        body: Incoming,
+    ) -> Answer {
+        let settings = &rule.site.settings;
+        if let Some(max) = settings.body_bytes_max.filter(|max| body.size_hint().lower() > *max) {
+            return Err(Failure::TooLarge(max));
+        }
+        let target = rule.target.as_ref().ok_or(Failure::NotAService)?;
+        let endpoints = self.backends.find(target)?;
+        let usual = Protocol { is_tls: false, is_http2: endpoints.speaks_http2 };
+        let mut protocol = settings.protocol.unwrap_or(usual);
+        protocol.is_tls |= settings.follows_scheme && asked.from.is_tls;
+        let client = prepare(&mut parts, asked, rule);
+        if endpoints.is_external {
+            if parts.headers.get_all(LOOP).iter().filter(|it| *it == NAME).count() >= HOPS_MAX {
+                return Err(Failure::Loop);
+            }
+            parts.headers.append(LOOP, NAME);
+        }
+        let connect_timeout = settings.connect_timeout.unwrap_or(CONNECT_MAX);
+        let call =
+            Call { service: &target.service, endpoints: &endpoints, protocol, connect_timeout };
+        let (body, progress) = body::upload(body, settings.body_bytes_max);
+        let request = Request::from_parts(parts, body);
+        let mut response = self.ask(&call, request, &progress, settings).await?;
+        let upgrade = response.headers().get(header::UPGRADE).cloned();
+        headers::strip(response.headers_mut());
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response.map(|body| body::download(body, settings.read_timeout)));
+        }
+        let unasked =
+            || Failure::BadAnswer(target.service.clone(), "an unasked upgrade".to_owned());
+        let joined = join(
+            client.ok_or_else(unasked)?,
+            hyper::upgrade::on(&mut response),
+            asked.from.place.clone(),
+        );
+        tasks::spawn_until("ingress-stream", self.shutdown.clone(), joined);
+        headers::upgrade(response.headers_mut(), upgrade);
+        Ok(response.map(|_| body::full("")))
+    }
+
+    /// Waits for the head of the response. Silence counts, not how long an upload takes.
+    async fn ask(
+        &self,
+        call: &Call<'_>,
+        request: Request<Body>,
+        progress: &Progress,
+        settings: &Settings,
+    ) -> Result<Response<Incoming>, Failure> {
+        let mut asking = std::pin::pin!(self.upstream.ask(call, request));
+        let answered = loop {
+            let sending =
+                settings.send_timeout.filter(|_| !progress.is_sent.load(Ordering::Relaxed));
+            let patience = sending.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
+            tokio::select! {
+                answered = asking.as_mut() => break answered,
+                () = progress.moved.notified() => {}
+                () = tokio::time::sleep(patience) => {
+                    break Err(Failure::Timeout(call.service.clone(), patience.as_secs()));
+                }
+            }
+        };
+        if progress.is_too_large.load(Ordering::Relaxed) {
+            return Err(Failure::TooLarge(settings.body_bytes_max.unwrap_or_default()));
+        }
+        if answered.is_err() && progress.is_broken.load(Ordering::Relaxed) {
+            return Err(Failure::BadRequest("the request's body is incomplete"));
+        }
+        answered
     }
 }
 
-fn at(uri: &Uri, address: SocketAddr) -> Uri {
-    let mut parts = uri.clone().into_parts();
-    parts.scheme = Some(Scheme::HTTP);
-    parts.authority = address.to_string().parse::<Authority>().ok();
-    if parts.path_and_query.is_none() {
-        parts.path_and_query = Some(http::uri::PathAndQuery::from_static("/"));
+/// The redirect that the annotations ask for, other than to HTTPS.
+fn redirection(asked: &Asked<'_>, settings: &Settings) -> Option<(StatusCode, String)> {
+    if let Some(root) = settings.app_root.as_ref().filter(|_| asked.path.normal == b"/") {
+        let location = format!("{}://{}{root}", asked.from.scheme(), asked.host.given);
+        return Some((StatusCode::FOUND, location));
     }
-    Uri::from_parts(parts).unwrap_or_default()
+    [(&settings.temporal, StatusCode::FOUND), (&settings.permanent, StatusCode::MOVED_PERMANENTLY)]
+        .into_iter()
+        .find_map(|(redirect, usual)| {
+            let location = redirect.url.as_ref()?.replacen("$request_uri", asked.request_uri(), 1);
+            Some((redirect.code.unwrap_or(usual), location))
+        })
 }
 
-/// The host that a client wants, with its port if it says one.
-fn host_of<B>(request: &Request<B>) -> Option<String> {
-    let authority = request.uri().authority().map(Authority::as_str);
-    let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    authority.or(header).map(str::to_owned)
-}
-
-/// The request as the pod gets it.
-fn forwarded(
-    mut request: Request<Incoming>,
-    host: &str,
-    from: Origin,
-) -> (Request<Body>, Option<UpgradeRequest>) {
-    let protocol = request.headers().get(header::UPGRADE).cloned();
-    let protocol = protocol.filter(|_| request.version() == Version::HTTP_11);
-    let change = protocol
-        .map(|protocol| UpgradeRequest { client: hyper::upgrade::on(&mut request), protocol });
-    let (mut parts, body) = request.into_parts();
-    strip(&mut parts.headers);
-    join_cookies(&mut parts.headers);
-    identify(&mut parts.headers, host, from);
-    if let Some(change) = &change {
-        upgrade(&mut parts.headers, Some(change.protocol.clone()));
+/// Gives a request the headers that the backend gets. Returns the client if it asks for an upgrade.
+fn prepare(parts: &mut Parts, asked: &Asked<'_>, rule: &Rule) -> Option<OnUpgrade> {
+    // After an upgrade to HTTP/2 the client could ask the backend for any path unchecked.
+    let is_http2 = |it: &HeaderValue| {
+        let offered = it.to_str().unwrap_or("h2").to_ascii_lowercase();
+        offered.split(',').map(str::trim).any(|it| it.starts_with("h2") || it.starts_with("http/"))
+    };
+    let upgrade = parts.headers.get(header::UPGRADE).cloned();
+    let upgrade = upgrade.filter(|it| parts.version == Version::HTTP_11 && !is_http2(it));
+    let client = parts.extensions.remove::<OnUpgrade>().filter(|_| upgrade.is_some());
+    headers::strip(&mut parts.headers);
+    headers::join_cookies(&mut parts.headers);
+    headers::identify(&mut parts.headers, &asked.host.given, asked.from);
+    headers::upgrade(&mut parts.headers, upgrade);
+    let settings = &rule.site.settings;
+    if let Some(host) = &settings.upstream_host {
+        parts.headers.insert(header::HOST, host.clone());
+    }
+    if let Some(prefix) = &settings.forwarded_prefix {
+        parts.headers.insert("x-forwarded-prefix", prefix.clone());
     }
     parts.version = Version::HTTP_11;
-    (Request::from_parts(parts, body.boxed()), change)
-}
-
-/// Removes what is about the connection, be it named there.
-fn strip(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
-    for name in OF_CONNECTIONS.iter().chain(&named) {
-        headers.remove(name);
-    }
-}
-
-/// HTTP/2 may split what is one header in HTTP/1.1 (RFC 9113, section 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    let all: Vec<&[u8]> =
-        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if all.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&all.join(&b"; "[..]))
-    {
-        headers.insert(header::COOKIE, joined);
-    }
-}
-
-fn upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
-    if let Some(protocol) = protocol {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, protocol);
-    }
-}
-
-/// Says who asked, in the headers that other ingress controllers use.
-fn identify(headers: &mut HeaderMap, host: &str, from: Origin) {
-    let client = match from.client.ip() {
-        IpAddr::V6(address) => address.to_canonical(),
-        address @ IpAddr::V4(_) => address,
-    };
-    let client = client.to_string();
-    let port = from.port.to_string();
-    let protocol = if from.is_tls { "https" } else { "http" };
-    for (name, value) in [
-        ("host", host),
-        ("x-forwarded-for", &client),
-        ("x-real-ip", &client),
-        ("x-forwarded-host", host),
-        ("x-forwarded-port", &port),
-        ("x-forwarded-proto", protocol),
-    ] {
-        match HeaderValue::from_str(value) {
-            Ok(value) => drop(headers.insert(HeaderName::from_static(name), value)),
-            Err(_) => drop(headers.remove(name)),
-        }
-    }
+    client
 }
 
 /// Passes on what both sides say, until one of them ends.
-async fn join(client: OnUpgrade, server: OnUpgrade) {
+async fn join(client: OnUpgrade, server: OnUpgrade, _place: Arc<Place>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
@@ -279,15 +315,21 @@ async fn join(client: OnUpgrade, server: OnUpgrade) {
     }
 }
 
-fn empty() -> Body {
-    Empty::new().map_err(|never| match never {}).boxed()
+fn redirect(code: StatusCode, location: &str) -> Answer {
+    let response = Response::builder().status(code).header(header::LOCATION, location);
+    response.body(body::full("")).map_err(|_| Failure::BadRequest("the path is malformed"))
 }
 
-fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let body = Full::new(text.into()).map_err(|never| match never {}).boxed();
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, plain);
+fn failed(failure: &Failure) -> Response<Body> {
+    let mut response = Response::new(body::full(format!("{failure}\n")));
+    *response.status_mut() = failure.class().0;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    if let Failure::Unauthorized(realm) = failure {
+        let realm = realm.replace(|it: char| it.is_control() || matches!(it, '"' | '\\'), "");
+        if let Ok(challenge) = HeaderValue::from_str(&format!("Basic realm=\"{realm}\"")) {
+            headers.insert(header::WWW_AUTHENTICATE, challenge);
+        }
+    }
     response
 }

@@ -5,25 +5,40 @@
 //! are open only while there is an Ingress of its class.
 //!
 //! ```text
-//! routes.rs         PURE: all Ingresses → whose request it is
-//! certificates.rs   the certificate for each host
-//! backends.rs       a service's port → its pods
-//! forward.rs        one request to a pod and back
-//! serve.rs          connections of clients
-//! status.rs         where an Ingress can be reached
+//! annotations.rs, foreign.rs   what an Ingress asks for, and what is refused or ignored
+//! site.rs, routes.rs           one Ingress compiled; all of them as a routing table
+//! certificates.rs              the certificate for each host
+//! serve.rs, places.rs          connections of clients, and each client's share
+//! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs
+//! backends.rs, upstream.rs     a service's port → its pods; the request to one of them
+//! status.rs, report.rs         an Ingress's addresses and events
 //! ```
 
+mod access;
+mod annotations;
 mod backends;
+mod body;
 mod certificates;
+mod failure;
+mod foreign;
 mod forward;
+mod headers;
+mod htpasswd;
 mod limits;
+mod metrics;
+mod path;
+mod places;
+mod report;
+mod rewrite;
 mod routes;
 mod serve;
+mod site;
 mod status;
 #[cfg(test)]
 mod tests;
+mod upstream;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +57,11 @@ use tokio::sync::Notify;
 use self::backends::Backends;
 use self::certificates::Certificates;
 use self::forward::Forwarder;
+use self::metrics::Meter;
+use self::report::Reporter;
 use self::routes::Routes;
 use self::serve::Server;
+use self::site::Compiled;
 
 /// The class that is made if it is not there.
 const CLASS: &str = "kijabi";
@@ -101,7 +119,11 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     }
     let watched = Watched::new();
     let certificates = Certificates::new()?;
-    let forwarder = Arc::new(Forwarder::new(watched.backends.clone(), shutdown.clone()));
+    let (backends, https) = (watched.backends.clone(), options.ports.1);
+    let forwarder = Forwarder::new(backends, certificates.clone(), https, shutdown.clone());
+    let forwarder = Arc::new(forwarder);
+    let mut reporter = Reporter::new(options.client.clone(), options.address, shutdown.clone());
+    let mut compiled = Vec::new();
     let working = async {
         ensure_class(&options.client).await;
         watched.follow_ingresses(&options.client, &shutdown).await;
@@ -112,9 +134,13 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
                 watched.follow_others(&options.client, &shutdown).await;
                 is_following = true;
             }
-            let all = || ours.iter().map(AsRef::as_ref);
-            forwarder.follow(Routes::new(all()));
-            certificates.follow(all(), &watched.secrets);
+            compiled = watched.compile(&ours, &compiled).await;
+            let routes = Routes::new(&compiled);
+            let all = ours.iter().map(AsRef::as_ref);
+            let mut problems = certificates.follow(all, &watched.secrets, &routes);
+            problems.extend_from_slice(&routes.problems);
+            forwarder.follow(routes);
+            reporter.report(&compiled, problems);
             if ours.is_empty() {
                 open.take().inspect(Shutdown::trigger);
             } else if open.is_none() {
@@ -134,6 +160,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
             tokio::select! {
                 () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
                 () = tokio::time::sleep_until(clock::now() + PORT_AGAIN), if is_missing => {}
+                () = tokio::time::sleep(report::REPEAT) => {}
             }
         }
     };
@@ -218,6 +245,26 @@ impl Watched {
         all
     }
 
+    /// Compiles the Ingresses that have changed since `before`.
+    async fn compile(&self, ours: &[Arc<Ingress>], before: &[Arc<Compiled>]) -> Vec<Arc<Compiled>> {
+        let before: BTreeMap<_, _> = before.iter().map(|it| (&it.site.key, it)).collect();
+        let mut all = Vec::new();
+        for ingress in ours {
+            let key = Key::of(&**ingress);
+            let meter = match before.get(&key) {
+                Some(&known) if known.is_current(ingress, &self.secrets) => {
+                    all.push(known.clone());
+                    continue;
+                }
+                Some(known) => known.site.meter.clone(),
+                None => Meter::new(key.clone()),
+            };
+            all.push(Arc::new(Compiled::new(ingress.clone(), &self.secrets, meter)));
+            tokio::task::yield_now().await;
+        }
+        all
+    }
+
     async fn follow_ingresses(&self, client: &kube::Client, shutdown: &Shutdown) {
         let wake = self.wake.clone();
         self.classes.subscribe(move |_| wake.notify_one());
@@ -240,8 +287,10 @@ impl Watched {
         let config = watcher::Config::default;
         let stop = || shutdown.clone();
         let api = Api::all(client.clone());
-        let of_tls = config().fields("type=kubernetes.io/tls");
-        spawn_watch("ingress-secrets", api, of_tls, self.secrets.clone(), stop());
+        // Certificates and users may be in Secrets of any type but these, which are many and large.
+        let usable =
+            config().fields("type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token");
+        spawn_watch("ingress-secrets", api, usable, self.secrets.clone(), stop());
         let api = Api::all(client.clone());
         let Backends { services, slices } = &self.backends;
         spawn_watch("ingress-services", api, config(), services.clone(), stop());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Connections of clients at a time; more wait to be accepted.
+/// Connections of clients at a time. A client gets another while it holds fewer than are free.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// How long a client may take to send the head of a request, and to be silent between two.
 pub(crate) const HEADER_MAX: Duration = Duration::from_secs(60);
@@ -21,3 +21,26 @@ pub(crate) const TRIES_MAX: usize = 3;
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// How long requests may go on when the controller stops.
 pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// The longest `proxy-connect-timeout`, as in nginx.
+pub(crate) const CONNECT_SECONDS_MAX: u64 = 75;
+/// Source ranges in one annotation.
+pub(crate) const RANGES_MAX: usize = 10_000;
+/// Regular expressions of one Ingress, and the memory of each when compiled.
+pub(crate) const REGEXES_MAX: usize = 256;
+pub(crate) const REGEX_BYTES_MAX: usize = 128 * 1024;
+/// The length of a `rewrite-target`, and how often it may use a capture.
+pub(crate) const REWRITE_BYTES_MAX: usize = 4_096;
+pub(crate) const REWRITE_CAPTURES_MAX: usize = 16;
+/// What one password check may cost.
+pub(crate) const BCRYPT_COST_MAX: u32 = 14;
+pub(crate) const SHA_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
+pub(crate) const PASSWORD_BYTES_MAX: usize = 256;
+/// Password checks at a time, and how long a request waits for its turn.
+pub(crate) const HASHES_MAX: usize = 2;
+pub(crate) const HASH_WAIT_MAX: Duration = Duration::from_secs(10);
+/// ExternalName Services that one request may pass.
+pub(crate) const HOPS_MAX: usize = 4;
+/// Name lookups at a time; each takes a thread.
+pub(crate) const LOOKUPS_MAX: usize = 16;
+/// The length of an event's message, in characters.
+pub(crate) const MESSAGE_MAX: usize = 1_000;

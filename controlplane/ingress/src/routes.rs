@@ -1,145 +1,231 @@
-//! Which service a request is for: the rules of all Ingresses in one table.
+//! The routing table: the rules of all Ingresses, and who wins where several say something.
 //!
-//! Owns: hosts, paths, and who wins where several Ingresses say something. Pure. The first Ingress, by
-//! age and then by name, has a path that others claim, too.
+//! A host belongs to the namespace of the oldest Ingress that names it. Its requests go to no other
+//! namespace unless the owner shares it. Of two equal paths the older Ingress's counts.
+// Differs from Kubernetes: the built-in ingress controller knows no backends but services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
-use kijabi_client::Key;
+use crate::annotations::{SHARE_WITH, is_shared_with};
+use crate::path::Path;
+use crate::report::Problem;
+use crate::site::{Compiled, Kind, Pattern, Rule, Site};
 
-/// A service and its port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) service: Key,
-    pub(crate) port: Port,
-}
-
-/// A port of a service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
-    Name(String),
-    Number(i32),
-}
-
-/// All rules.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// By host in lower case; `*.example.org` stands for one label more, and nothing for any host.
     hosts: BTreeMap<String, Paths>,
-    fallback: Option<Target>,
+    owners: BTreeMap<String, Owner>,
+    fallback: Option<Arc<Rule>>,
+    pub(crate) problems: Vec<Problem>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug)]
+struct Owner {
+    namespace: String,
+    /// The place of its Ingress among all, from the oldest.
+    age: usize,
+    shared_with: Vec<String>,
+}
+
+#[derive(Debug, Default)]
 struct Paths {
-    exact: BTreeMap<String, Target>,
-    /// Without the slash at the end.
-    prefixes: BTreeMap<String, Target>,
-    /// What the Ingress says of all other paths.
-    fallback: Option<Target>,
+    /// In the order in which they are tried.
+    rules: Vec<Arc<Rule>>,
+    taken: BTreeSet<(Kind, Vec<u8>)>,
+    fallback: Option<Arc<Rule>>,
+    /// Answers in place of all rules: its Ingress has an unsupported rule for the whole host.
+    closed_by: Option<Arc<Rule>>,
+    has_regex: bool,
+    has_guard: bool,
 }
 
-// === impl Routes ===
+/// Who answers a request.
+#[derive(Debug)]
+pub(crate) struct Found<'a> {
+    pub(crate) rule: &'a Rule,
+    /// The Ingresses whose access rules apply: the rule's, and those of other readings of the path.
+    pub(crate) guards: Vec<&'a Arc<Site>>,
+}
+
+impl Owner {
+    fn admits(&self, namespace: &str) -> bool {
+        self.namespace == namespace
+            || self.shared_with.iter().any(|list| is_shared_with(list, namespace))
+    }
+}
 
 impl Routes {
-    pub(crate) fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
-        let mut all: Vec<&Ingress> = ingresses.into_iter().collect();
-        all.sort_by_key(|one| {
-            (one.metadata.creation_timestamp.as_ref().map(|it| it.0), Key::of(*one))
-        });
-        let mut routes = Self::default();
-        for ingress in all {
-            routes.add(ingress);
+    /// `all` is ordered from the oldest.
+    pub(crate) fn new(all: &[Arc<Compiled>]) -> Self {
+        let mut routes = Self { owners: owners(all), ..Self::default() };
+        for compiled in all {
+            routes.add(compiled);
+        }
+        for paths in routes.hosts.values_mut() {
+            paths.rules.sort_by(|one, other| other.pattern.rank().cmp(&one.pattern.rank()));
         }
         routes
     }
 
-    fn add(&mut self, ingress: &Ingress) {
-        let Some(spec) = &ingress.spec else { return };
-        let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
-        let target = |backend: Option<&IngressBackend>| target(namespace, backend?);
-        let fallback = target(spec.default_backend.as_ref());
-        for rule in spec.rules.iter().flatten() {
-            let host = rule.host.as_deref().unwrap_or_default().to_ascii_lowercase();
-            let paths = self.hosts.entry(host).or_default();
-            for one in rule.http.iter().flat_map(|http| &http.paths) {
-                let Some(target) = target(Some(&one.backend)) else { continue };
-                let path = one.path.clone().unwrap_or_default();
-                if one.path_type == "Exact" {
-                    paths.exact.entry(path).or_insert(target);
-                } else {
-                    let path = path.trim_end_matches('/').to_owned();
-                    paths.prefixes.entry(path).or_insert(target);
+    fn add(&mut self, compiled: &Compiled) {
+        let site = &compiled.site;
+        let (mut foreign, mut taken) = (Vec::new(), Vec::new());
+        for (host, rules) in &compiled.hosts {
+            if !self.admits(host, &site.key.namespace) {
+                foreign.push(host.as_str());
+                continue;
+            }
+            let paths = self.hosts.entry(host.clone()).or_default();
+            for rule in rules {
+                if !paths.add(rule) {
+                    taken.push(format!("{host}{}", rule.pattern.text));
                 }
             }
             if paths.fallback.is_none() {
-                paths.fallback.clone_from(&fallback);
+                paths.fallback.clone_from(&compiled.fallback);
             }
+            if site.settings.refuses_hosts && !host.is_empty() {
+                let rule = Rule { pattern: Pattern::default(), target: None, site: site.clone() };
+                paths.closed_by.get_or_insert(Arc::new(rule));
+            }
+            paths.has_guard |= site.is_guarded();
         }
         if self.fallback.is_none() {
-            self.fallback = fallback;
+            self.fallback.clone_from(&compiled.fallback);
+        }
+        if !foreign.is_empty() {
+            let message = format!(
+                "Not served for hosts that belong to another namespace, whose Ingress can share \
+                 them with the annotation {SHARE_WITH}: {}",
+                foreign.join(", ")
+            );
+            self.problems.push(Problem::new(&site.key, "HostTaken", message));
+        }
+        if !taken.is_empty() {
+            let message = format!("An earlier rule has these paths: {}", taken.join(", "));
+            self.problems.push(Problem::new(&site.key, "PathTaken", message));
         }
     }
 
-    /// Who answers a request for `path` on `host`, which may have a port.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Target> {
-        let host = without_port(host).to_ascii_lowercase();
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-        let names = [Some(host), wildcard, Some(String::new())];
+    /// Whether a namespace may have rules and certificates for a host.
+    pub(crate) fn admits(&self, host: &str, namespace: &str) -> bool {
+        self.owner(host).is_none_or(|owner| owner.admits(namespace))
+    }
+
+    fn owner(&self, host: &str) -> Option<&Owner> {
+        self.owners.get(host).or_else(|| self.owners.get(&wildcard(host)?))
+    }
+
+    /// `host` is in lower case and has no port.
+    pub(crate) fn find(&self, host: &str, path: &Path<'_>) -> Option<Found<'_>> {
+        let wildcard = wildcard(host);
+        let names = [Some(host), wildcard.as_deref(), Some("")];
         let known: Vec<&Paths> =
-            names.iter().flatten().filter_map(|name| self.hosts.get(name)).collect();
-        let by_path = known.iter().find_map(|paths| paths.find(path));
-        by_path
-            .or_else(|| known.iter().find_map(|paths| paths.fallback.as_ref()))
-            .or(self.fallback.as_ref())
+            names.into_iter().flatten().filter_map(|name| self.hosts.get(name)).collect();
+        let owner = self.owner(host);
+        let is_admitted =
+            |rule: &Rule| owner.is_none_or(|owner| owner.admits(&rule.site.key.namespace));
+        let find = |path: &[u8], loosely: bool| {
+            let by_path = known.iter().copied().flat_map(|paths| {
+                let matching = paths.rules.iter().filter(move |rule| {
+                    rule.pattern.matches(path, paths.has_regex, loosely && rule.site.is_guarded())
+                });
+                paths.closed_by.iter().chain(matching)
+            });
+            let fallbacks = known.iter().copied().filter_map(|paths| paths.fallback.as_ref());
+            let all = by_path.chain(fallbacks).chain(&self.fallback);
+            all.map(Arc::as_ref).find(|rule| is_admitted(rule))
+        };
+        let rule = find(&path.normal, false)?;
+        let mut guards = vec![&rule.site];
+        let has_guard = known.iter().any(|paths| paths.has_guard)
+            || self.fallback.as_ref().is_some_and(|rule| rule.site.is_guarded());
+        if has_guard {
+            // A rewritten path is sent in its normalised form.
+            let sent = Some(path.sent.as_bytes()).filter(|_| !rule.pattern.rewrites);
+            let readings =
+                [path.normal.as_slice(), path.lenient.as_slice()].into_iter().chain(sent);
+            for other in readings.filter_map(|reading| find(reading, true)) {
+                if !guards.iter().any(|site| Arc::ptr_eq(site, &other.site)) {
+                    guards.push(&other.site);
+                }
+            }
+        }
+        guards.retain(|site| site.is_guarded());
+        Some(Found { rule, guards })
     }
 }
 
 impl Paths {
-    fn find(&self, path: &str) -> Option<&Target> {
-        if let Some(target) = self.exact.get(path) {
-            return Some(target);
+    /// False if there is a rule for that path already.
+    fn add(&mut self, rule: &Arc<Rule>) -> bool {
+        let Pattern { kind, literal, text, .. } = &rule.pattern;
+        let place = match kind {
+            Kind::Exact => (Kind::Exact, literal.clone()),
+            Kind::Prefix | Kind::Specific => (Kind::Prefix, literal.clone()),
+            Kind::Regex | Kind::Broken => (Kind::Regex, text.as_bytes().to_vec()),
+        };
+        let is_new = self.taken.insert(place);
+        if is_new {
+            self.has_regex |= *kind == Kind::Regex;
+            self.rules.push(rule.clone());
         }
-        // The longest prefix that ends where an element does.
-        let mut prefix = path.trim_end_matches('/');
-        loop {
-            if let Some(target) = self.prefixes.get(prefix) {
-                return Some(target);
+        is_new
+    }
+}
+
+fn owners(all: &[Arc<Compiled>]) -> BTreeMap<String, Owner> {
+    let mut owners = BTreeMap::new();
+    for (age, compiled) in all.iter().enumerate() {
+        let namespace = &compiled.site.key.namespace;
+        for host in compiled.hosts.keys().filter(|host| !host.is_empty()) {
+            let owner = owners.entry(host.clone()).or_insert_with(|| Owner {
+                namespace: namespace.clone(),
+                age,
+                shared_with: Vec::new(),
+            });
+            if owner.namespace == *namespace {
+                owner.shared_with.extend(compiled.shared_with().cloned());
             }
-            prefix = prefix.rsplit_once('/')?.0;
         }
     }
+    // An older wildcard keeps the hosts that it covers.
+    let covered = owners.iter().filter_map(|(host, owner)| {
+        let wide: &Owner = owners.get(&wildcard(host)?)?;
+        (wide.age < owner.age && !wide.admits(&owner.namespace))
+            .then(|| (host.clone(), wide.clone()))
+    });
+    let covered: Vec<_> = covered.collect();
+    owners.extend(covered);
+    owners
 }
 
-fn target(namespace: &str, backend: &IngressBackend) -> Option<Target> {
-    // Differs from Kubernetes: the built-in ingress controller knows no backends but services.
-    let service = backend.service.as_ref()?;
-    let port = service.port.as_ref()?;
-    let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
-    let port = name.or_else(|| port.number.map(Port::Number))?;
-    Some(Target { service: Key::new(namespace, &service.name), port })
-}
-
-fn without_port(host: &str) -> &str {
-    match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    }
+/// The wildcard host that covers `host`.
+pub(crate) fn wildcard(host: &str) -> Option<String> {
+    host.split_once('.').map(|(_, domain)| format!("*.{domain}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::compiled;
     use serde_json::{Value, json};
 
     fn backend(name: &str) -> Value {
         json!({"service": {"name": name, "port": {"number": 80}}})
     }
 
-    fn ingress(name: &str, created: u32, spec: Value) -> Ingress {
-        let created = format!("2026-01-01T00:00:{created:02}Z");
-        let metadata = json!({"name": name, "namespace": "a", "creationTimestamp": created});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    fn ingress(namespace: &str, annotations: Value, spec: Value) -> Arc<Compiled> {
+        let metadata = json!({"name": "i", "namespace": namespace, "annotations": annotations});
+        compiled(json!({"metadata": metadata, "spec": spec}), &kijabi_client::Cache::new(&[]))
+    }
+
+    /// An Ingress with one path, whose Service is named as its namespace.
+    fn one(namespace: &str, annotations: Value, host: &str, path: &str) -> Arc<Compiled> {
+        let rules = [rule(host, &[("ImplementationSpecific", path, namespace)])];
+        ingress(namespace, annotations, json!({"rules": rules}))
     }
 
     fn rule(host: &str, paths: &[(&str, &str, &str)]) -> Value {
@@ -155,7 +241,8 @@ mod tests {
     }
 
     fn found<'a>(routes: &'a Routes, host: &str, path: &str) -> &'a str {
-        routes.find(host, path).map_or("-", |target| target.service.name.as_str())
+        let found = routes.find(host, &Path::parse(path).unwrap());
+        found.and_then(|it| it.rule.target.as_ref()).map_or("-", |it| it.service.name.as_str())
     }
 
     #[test]
@@ -176,7 +263,7 @@ mod tests {
             ("ImplementationSpecific", "", "/", true),
         ] {
             let routes = json!({"rules": [rule("", &[(kind, path, "web")])]});
-            let routes = Routes::new([&ingress("i", 0, routes)]);
+            let routes = Routes::new(&[ingress("a", json!({}), routes)]);
             let wanted = if matches { "web" } else { "-" };
             assert_eq!(found(&routes, "x", asked), wanted, "{kind} {path} {asked}");
         }
@@ -191,10 +278,11 @@ mod tests {
         let second = json!({"rules": [
             rule("example.org", &[("Prefix", "/a", "late"), ("Prefix", "/more", "more")]),
             rule("", &[("Prefix", "/open", "open")])]});
-        let routes = Routes::new([&ingress("a", 9, second), &ingress("b", 1, first)]);
+        let routes =
+            Routes::new([first, second].map(|spec| ingress("a", json!({}), spec)).as_slice());
         for (host, path, to) in [
             ("example.org", "/", "root"),
-            ("EXAMPLE.org:8080", "/a/x", "a"),
+            ("example.org", "/a/x", "a"),
             ("example.org", "/a/b", "exact"),
             ("example.org", "/a/b/c", "ab"),
             ("example.org", "/more", "more"),
@@ -207,5 +295,81 @@ mod tests {
         ] {
             assert_eq!(found(&routes, host, path), to, "{host}{path}");
         }
+    }
+
+    #[test]
+    fn a_host_belongs_to_the_first_namespace_unless_it_is_shared() {
+        for (share, login, covered) in [("", "-", "owner"), ("x, late", "late", "late")] {
+            let notes = || json!({SHARE_WITH: share});
+            let routes = Routes::new(&[
+                one("owner", notes(), "a.example", "/app"),
+                one("owner", notes(), "*.b.example", "/"),
+                one("late", json!({SHARE_WITH: "*"}), "a.example", "/login"),
+                one("late", json!({}), "c.b.example", "/"),
+                one("any", json!({}), "", "/"),
+                one("wide", json!({}), "*.example", "/"),
+            ]);
+            assert_eq!(found(&routes, "a.example", "/login"), login);
+            assert_eq!(found(&routes, "a.example", "/other"), "-");
+            assert_eq!(found(&routes, "c.b.example", "/"), covered);
+            assert_eq!(found(&routes, "d.example", "/"), "wide");
+            assert_eq!(routes.problems.len(), if share.is_empty() { 2 } else { 0 });
+        }
+    }
+
+    #[test]
+    fn every_reading_of_a_path_meets_its_access_rule() {
+        let closed = json!({"nginx.ingress.kubernetes.io/whitelist-source-range": "192.0.2.1"});
+        let routes = Routes::new(&[
+            one("a", json!({}), "h", "/"),
+            one("a", closed, "h", "/admin"),
+            one("a", json!({}), "h", "/admin/Open"),
+        ]);
+        let guards = |path| routes.find("h", &Path::parse(path).unwrap()).unwrap().guards.len();
+        for path in [
+            "/admin",
+            "//admin",
+            "/x/../admin/",
+            "/./admin",
+            "/%61dmin",
+            "/%2561dmin",
+            "/admin%2fx",
+            "/ADMIN",
+            "/admin.json",
+            "/;a/admin;b/x",
+            "/%5cadmin",
+            "/admin/Open/..",
+            "/admin/Open%2fx",
+        ] {
+            assert_eq!(guards(path), 1, "{path}");
+        }
+        for path in ["/", "/x/admin", "/admin/Open/x;y", "/admin/../x"] {
+            assert_eq!(guards(path), 0, "{path}");
+        }
+    }
+
+    #[test]
+    fn regular_expressions_go_by_length_and_a_broken_one_keeps_its_paths() {
+        let regex = || json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
+        let routes = Routes::new(&[
+            one("root", json!({}), "", "/"),
+            one("short", regex(), "", "/v[0-9]"),
+            one("long", regex(), "", "/v[0-9]/x$"),
+            one("sibling", json!({}), "", "/s/.*"),
+            one("broken", regex(), "", "/b/(?!x)"),
+        ]);
+        for (path, to) in
+            [("/V1y", "short"), ("/v1/x", "long"), ("/a/v1", "root"), ("/s/t", "sibling")]
+        {
+            assert_eq!(found(&routes, "h", path), to, "{path}");
+        }
+        assert!(routes.find("h", &Path::parse("/b/y").unwrap()).unwrap().rule.site.is_refused());
+    }
+
+    #[test]
+    fn an_unsupported_rule_for_the_host_closes_all_its_paths() {
+        let mutual = json!({"nginx.ingress.kubernetes.io/auth-tls-secret": "a/ca"});
+        let routes = Routes::new(&[one("a", json!({}), "h", "/x"), one("a", mutual, "h", "/")]);
+        assert!(routes.find("h", &Path::parse("/x").unwrap()).unwrap().rule.site.is_refused());
     }
 }

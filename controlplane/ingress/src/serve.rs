@@ -15,19 +15,19 @@ use kijabi_net::conversation::Heard;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::certificates::Certificates;
 use crate::forward::{Forwarder, Origin};
 use crate::limits::{CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_MAX, STREAMS_MAX};
+use crate::places::Places;
 
 /// What each connection needs.
 #[derive(Clone)]
 pub(crate) struct Server {
     forwarder: Arc<Forwarder>,
     tls: TlsAcceptor,
-    places: Arc<Semaphore>,
+    places: Arc<Places>,
     shutdown: Shutdown,
 }
 
@@ -45,7 +45,7 @@ impl Server {
         Self {
             forwarder,
             tls: Arc::new(config).into(),
-            places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            places: Places::new(CONNECTIONS_MAX),
             shutdown,
         }
     }
@@ -74,10 +74,10 @@ impl Server {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
-            let Ok(place) = self.places.clone().acquire_owned().await else { return };
-            let (server, from) = (self.clone(), Origin { client, port, is_tls });
+            let client = client.ip().to_canonical();
+            let Some(place) = self.places.take(client) else { continue };
+            let (server, from) = (self.clone(), Origin { client, port, is_tls, place });
             tasks::spawn("ingress-connection", async move {
-                let _place = place;
                 server.connection(stream, from).await;
             });
         }
@@ -106,7 +106,7 @@ impl Server {
         let (forwarder, heard) = (self.forwarder.clone(), Heard::new());
         let service = service_fn(|request| {
             heard.mark();
-            let forwarder = forwarder.clone();
+            let (forwarder, from) = (forwarder.clone(), from.clone());
             async move { Ok::<_, Infallible>(forwarder.answer(request, from).await) }
         });
         let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

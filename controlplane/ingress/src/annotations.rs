@@ -1,0 +1,281 @@
+//! What an Ingress's annotations ask for. Those with ingress-nginx's prefix mean what they mean there.
+//!
+//! An annotation that restricts access is either enforced or refuses the whole Ingress.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode};
+use ipnet::IpNet;
+
+use crate::foreign::{self, Meaning};
+use crate::limits::{CONNECT_SECONDS_MAX, RANGES_MAX};
+use crate::rewrite::Rewrite;
+use crate::upstream::Protocol;
+
+const NGINX: &str = "nginx.ingress.kubernetes.io/";
+/// Lists the namespaces, or `*`, that may use an Ingress's hosts or a Service.
+pub(crate) const SHARE_WITH: &str = "kijabi.io/share-with";
+
+/// The annotations of one Ingress, parsed.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    /// Empty if every source is allowed.
+    pub(crate) allowed: Vec<IpNet>,
+    pub(crate) denied: Vec<IpNet>,
+    pub(crate) has_basic_auth: bool,
+    pub(crate) auth_secret: Option<String>,
+    pub(crate) is_auth_map: bool,
+    pub(crate) realm: String,
+    /// An allowed source needs no password, and a password no allowed source.
+    pub(crate) satisfies_any: bool,
+    pub(crate) ssl_redirect: bool,
+    pub(crate) force_ssl_redirect: bool,
+    pub(crate) preserves_slash: bool,
+    pub(crate) redirects_with_port: bool,
+    pub(crate) app_root: Option<String>,
+    pub(crate) permanent: Redirect,
+    pub(crate) temporal: Redirect,
+    pub(crate) uses_regex: bool,
+    pub(crate) rewrite: Option<Rewrite>,
+    pub(crate) forwarded_prefix: Option<HeaderValue>,
+    pub(crate) upstream_host: Option<HeaderValue>,
+    pub(crate) protocol: Option<Protocol>,
+    /// The backend is asked with TLS if the client came with it.
+    pub(crate) follows_scheme: bool,
+    pub(crate) connect_timeout: Option<Duration>,
+    pub(crate) send_timeout: Option<Duration>,
+    pub(crate) read_timeout: Option<Duration>,
+    pub(crate) body_bytes_max: Option<u64>,
+    pub(crate) is_canary: bool,
+    /// Why the Ingress is not served.
+    pub(crate) refusals: Vec<String>,
+    /// One of the refused rules covers all paths of the Ingress's hosts.
+    pub(crate) refuses_hosts: bool,
+    pub(crate) ignored: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Redirect {
+    /// May contain `$request_uri`.
+    pub(crate) url: Option<String>,
+    pub(crate) code: Option<StatusCode>,
+}
+
+/// Whether an annotation is known, or what is wrong with its value.
+type Parsed = Result<bool, String>;
+
+impl Settings {
+    pub(crate) fn parse(annotations: &BTreeMap<String, String>) -> Self {
+        let mut settings = Self::default();
+        for (key, value) in annotations {
+            settings.take(key, value.trim());
+        }
+        if settings.has_basic_auth != settings.auth_secret.is_some() && settings.refusals.is_empty()
+        {
+            settings.refusals.push("auth-type and auth-secret need each other".to_owned());
+        }
+        settings
+    }
+
+    fn take(&mut self, key: &str, value: &str) {
+        if let Some(name) = key.strip_prefix(NGINX) {
+            match self.take_essential(name, value) {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => return self.refusals.push(format!("{key}: {error}")),
+            }
+            match self.take_tuning(name, value) {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => return self.ignored.push(format!("{key} ({error})")),
+            }
+        }
+        match foreign::meaning(key, value) {
+            Meaning::Unrelated => {}
+            Meaning::Ignored => self.ignored.push(key.to_owned()),
+            Meaning::HttpsOnly => self.force_ssl_redirect = true,
+            rule @ (Meaning::PathRule | Meaning::HostRule) => {
+                self.refuses_hosts |= rule == Meaning::HostRule;
+                self.refusals.push(format!("{key} may restrict access and is not supported"));
+            }
+        }
+    }
+
+    /// Annotations without which the wrong client or path would reach the backend.
+    fn take_essential(&mut self, name: &str, value: &str) -> Parsed {
+        match name {
+            "allowlist-source-range" => self.allowed = ranges(value)?,
+            // The newer name wins, and sorts first.
+            "whitelist-source-range" if self.allowed.is_empty() => self.allowed = ranges(value)?,
+            "whitelist-source-range" => self.ignored.push(format!("{NGINX}{name} (overridden)")),
+            "denylist-source-range" => self.denied = ranges(value)?,
+            "auth-type" if value == "basic" => self.has_basic_auth = true,
+            "auth-type" => return Err("only basic is supported".to_owned()),
+            "auth-secret" => self.auth_secret = Some(value.to_owned()),
+            "auth-secret-type" => self.is_auth_map = is_second(value, ["auth-file", "auth-map"])?,
+            "auth-realm" => value.clone_into(&mut self.realm),
+            "satisfy" => self.satisfies_any = is_second(value, ["all", "any"])?,
+            "ssl-redirect" => self.ssl_redirect = boolean(value)?,
+            "force-ssl-redirect" => self.force_ssl_redirect |= boolean(value)?,
+            "permanent-redirect" => self.permanent.url = Some(url(value)?),
+            "temporal-redirect" => self.temporal.url = Some(url(value)?),
+            "use-regex" => self.uses_regex = boolean(value)?,
+            "rewrite-target" if value.is_empty() => {}
+            "rewrite-target" => self.rewrite = Some(Rewrite::parse(value)?),
+            "canary" => self.is_canary = boolean(value)?,
+            "backend-protocol" => {
+                let (is_tls, is_http2) = match value.to_ascii_uppercase().as_str() {
+                    "HTTP" | "AUTO_HTTP" => (false, false),
+                    "HTTPS" => (true, false),
+                    "GRPC" => (false, true),
+                    "GRPCS" => (true, true),
+                    _ => return Err("must be HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS".to_owned()),
+                };
+                self.follows_scheme = value.eq_ignore_ascii_case("AUTO_HTTP");
+                self.protocol = Some(Protocol { is_tls, is_http2 });
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Annotations whose invalid value leaves the default in force.
+    fn take_tuning(&mut self, name: &str, value: &str) -> Parsed {
+        match name {
+            "preserve-trailing-slash" => self.preserves_slash = boolean(value)?,
+            "use-port-in-redirects" => self.redirects_with_port = boolean(value)?,
+            "permanent-redirect-code" => self.permanent.code = Some(redirect_code(value)?),
+            "temporal-redirect-code" => self.temporal.code = Some(redirect_code(value)?),
+            "app-root" if !value.starts_with('/') => return Err("not an absolute path".to_owned()),
+            "app-root" => self.app_root = Some(header(value).map(|_| value.to_owned())?),
+            "x-forwarded-prefix" => self.forwarded_prefix = Some(header(value)?),
+            "upstream-vhost" => self.upstream_host = Some(header(value)?),
+            "proxy-connect-timeout" => {
+                let longest = Duration::from_secs(CONNECT_SECONDS_MAX);
+                self.connect_timeout = Some(seconds(value)?.min(longest));
+            }
+            "proxy-send-timeout" => self.send_timeout = Some(seconds(value)?),
+            "proxy-read-timeout" => self.read_timeout = Some(seconds(value)?),
+            "proxy-body-size" => self.body_bytes_max = Some(size(value)?).filter(|it| *it > 0),
+            // Bodies are always streamed.
+            "proxy-buffering" | "proxy-request-buffering" if value == "off" => {}
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a value of [`SHARE_WITH`] includes a namespace.
+pub(crate) fn is_shared_with(list: &str, namespace: &str) -> bool {
+    list.split(',').map(str::trim).any(|one| one == "*" || one == namespace)
+}
+
+fn ranges(list: &str) -> Result<Vec<IpNet>, String> {
+    if list.split(',').count() > RANGES_MAX {
+        return Err(format!("more than {RANGES_MAX} ranges"));
+    }
+    let range = |text: &str| {
+        let range = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        let range = range.map_err(|_| format!("{text:?} is neither an address nor a CIDR"))?;
+        // Clients' addresses are compared in their IPv4 form.
+        let address = range.addr().to_canonical();
+        let bits = range.prefix_len().checked_sub(96).filter(|_| address != range.addr());
+        Ok(bits.and_then(|bits| IpNet::new(address, bits).ok()).unwrap_or(range))
+    };
+    list.split(',').map(str::trim).map(range).collect()
+}
+
+fn is_second(value: &str, [first, second]: [&str; 2]) -> Result<bool, String> {
+    let is_known = value == first || value == second;
+    is_known.then_some(value == second).ok_or_else(|| format!("must be {first} or {second}"))
+}
+
+/// As Go's `strconv.ParseBool`.
+fn boolean(value: &str) -> Result<bool, String> {
+    match value {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err("must be true or false".to_owned()),
+    }
+}
+
+fn seconds(value: &str) -> Result<Duration, String> {
+    let seconds = value.parse::<u32>().ok().filter(|it| *it > 0);
+    let seconds = seconds.ok_or("not a positive number of seconds without a unit")?;
+    Ok(Duration::from_secs(seconds.into()))
+}
+
+fn size(value: &str) -> Result<u64, String> {
+    let lower = value.to_ascii_lowercase();
+    let units = [('k', 1 << 10), ('m', 1 << 20), ('g', 1 << 30), ('b', 1)];
+    let with_unit =
+        units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(*unit)?, *bytes)));
+    let (number, unit) = with_unit.unwrap_or((lower.as_str(), 1_u64));
+    let bytes = number.parse::<u64>().ok().and_then(|it| it.checked_mul(unit));
+    bytes.ok_or_else(|| "not a size such as 512k, 8m or 1g".to_owned())
+}
+
+fn header(value: &str) -> Result<HeaderValue, String> {
+    if value.contains('$') {
+        return Err("nginx variables are not supported".to_owned());
+    }
+    let header = HeaderValue::from_str(value).ok().filter(|_| !value.is_empty());
+    header.ok_or_else(|| "not a valid header value".to_owned())
+}
+
+fn url(value: &str) -> Result<String, String> {
+    header(&value.replace("$request_uri", "/"))?;
+    let is_url = value.starts_with("http://") || value.starts_with("https://");
+    is_url.then(|| value.to_owned()).ok_or_else(|| "not an http or https URL".to_owned())
+}
+
+fn redirect_code(value: &str) -> Result<StatusCode, String> {
+    let code = value.parse::<StatusCode>().ok().filter(|it| (300..=308).contains(&it.as_u16()));
+    code.ok_or_else(|| "not between 300 and 308".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(name: &str, value: &str) -> Settings {
+        Settings::parse(&[(format!("{NGINX}{name}"), value.to_owned())].into())
+    }
+
+    #[test]
+    fn a_broken_access_rule_refuses_and_a_broken_setting_warns() {
+        for (name, value, refused, ignored) in [
+            ("whitelist-source-range", "10.0.0.0/8, 192.0.2.1,\n2001:db8::/32", 0, 0),
+            ("whitelist-source-range", "", 1, 0),
+            ("whitelist-source-ranges", "10.0.0.0/8", 1, 0),
+            ("denylist-source-range", "10.0.0.0/8,10.0.0.0/33", 1, 0),
+            ("auth-type", "digest", 1, 0),
+            ("auth-type", "basic", 1, 0),
+            ("auth-secret", "users", 1, 0),
+            ("auth-url", "http://auth.example/", 1, 0),
+            ("force-ssl-redirect", "yes", 1, 0),
+            ("backend-protocol", "FCGI", 1, 0),
+            ("rewrite-target", "/$host", 1, 0),
+            ("permanent-redirect", "https://a.example$request_uri", 0, 0),
+            ("proxy-read-timeout", "60s", 0, 1),
+            ("proxy-body-size", "99999999999999g", 0, 1),
+            ("proxy-buffering", "off", 0, 0),
+            ("enable-cors", "true", 0, 1),
+        ] {
+            let settings = parse(name, value);
+            let counts = (settings.refusals.len(), settings.ignored.len());
+            assert_eq!(counts, (refused, ignored), "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn values_have_nginx_units() {
+        for (text, bytes) in [("0", None), ("100", Some(100)), ("8M", Some(8 << 20))] {
+            assert_eq!(parse("proxy-body-size", text).body_bytes_max, bytes);
+        }
+        let mapped = parse("denylist-source-range", "::ffff:192.0.2.0/120").denied;
+        assert_eq!(mapped, ["192.0.2.0/24".parse::<IpNet>().unwrap()]);
+    }
+}

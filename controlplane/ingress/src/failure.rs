@@ -1,0 +1,74 @@
+//! The answers that the controller gives in place of a backend, each with its cause.
+
+use http::StatusCode;
+use kijabi_client::Key;
+
+use crate::backends::Port;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("{0}")]
+    BadRequest(&'static str),
+    /// With the realm.
+    #[error("a user name and password are required")]
+    Unauthorized(String),
+    #[error("this address is not allowed")]
+    Forbidden,
+    #[error("no Ingress has a rule for this")]
+    NoRule,
+    #[error("the request's body is larger than {0} bytes")]
+    TooLarge(u64),
+    #[error("too many passwords are being checked")]
+    AuthBusy,
+    #[error("the Ingress {0} is refused; its events say why")]
+    Refused(Key),
+    #[error("the backend is not a Service")]
+    NotAService,
+    #[error("the Service {0} does not exist")]
+    NoService(Key),
+    #[error("the Service {0} has no TCP port {1}")]
+    NoPort(Key, Port),
+    #[error("the Service {0} has no endpoints for port {1}: check its selector and targetPort")]
+    NoEndpoints(Key, Port),
+    #[error("no pod of {0} is ready")]
+    NotReady(Key),
+    #[error("the ExternalName of {0} {1}")]
+    ExternalName(Key, String),
+    #[error("the request goes round in a loop of ExternalName Services")]
+    Loop,
+    #[error("cannot connect to {0}: {1}")]
+    Connect(Key, String),
+    #[error("{0} gave no valid answer: {1}")]
+    BadAnswer(Key, String),
+    #[error("{0} did not accept a connection within {1} s")]
+    ConnectTimeout(Key, u64),
+    #[error("{0} did not answer within {1} s")]
+    Timeout(Key, u64),
+}
+
+impl Failure {
+    /// The status code, and the cause as metrics name it.
+    pub(crate) fn class(&self) -> (StatusCode, &'static str) {
+        match self {
+            Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
+            Self::Unauthorized(_) => (StatusCode::UNAUTHORIZED, "unauthorized"),
+            Self::Forbidden => (StatusCode::FORBIDDEN, "forbidden"),
+            Self::NoRule => (StatusCode::NOT_FOUND, "no_rule"),
+            Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::AuthBusy => (StatusCode::SERVICE_UNAVAILABLE, "auth_busy"),
+            Self::Refused(_) => (StatusCode::SERVICE_UNAVAILABLE, "refused"),
+            Self::NotAService | Self::NoService(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "no_service")
+            }
+            Self::NoPort(..) => (StatusCode::SERVICE_UNAVAILABLE, "no_port"),
+            Self::NoEndpoints(..) => (StatusCode::SERVICE_UNAVAILABLE, "no_endpoints"),
+            Self::NotReady(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
+            Self::ExternalName(..) => (StatusCode::SERVICE_UNAVAILABLE, "external_name"),
+            Self::Loop => (StatusCode::LOOP_DETECTED, "loop"),
+            Self::Connect(..) => (StatusCode::BAD_GATEWAY, "connect"),
+            Self::BadAnswer(..) => (StatusCode::BAD_GATEWAY, "bad_answer"),
+            Self::ConnectTimeout(..) => (StatusCode::GATEWAY_TIMEOUT, "connect_timeout"),
+            Self::Timeout(..) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+        }
+    }
+}

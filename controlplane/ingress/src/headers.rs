@@ -1,0 +1,159 @@
+//! The headers that the controller reads, removes and adds. What a client says of itself is not believed.
+
+use std::net::IpAddr;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::uri::Authority;
+
+use crate::failure::Failure;
+use crate::forward::Origin;
+
+/// Headers that belong to one connection, not to the request.
+const OF_CONNECTIONS: [HeaderName; 6] = [
+    header::CONNECTION,
+    header::PROXY_AUTHENTICATE,
+    header::PROXY_AUTHORIZATION,
+    header::TRANSFER_ENCODING,
+    header::UPGRADE,
+    HeaderName::from_static("keep-alive"),
+];
+
+/// Headers that backends expect from a proxy. `proxy` becomes `HTTP_PROXY` under CGI.
+const OF_PROXIES: [&str; 12] = [
+    "forwarded",
+    "proxy",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-proto",
+    "x-forwarded-scheme",
+    "x-forwarded-server",
+    "x-forwarded-ssl",
+    "x-real-ip",
+    "x-scheme",
+];
+
+/// The host that a client asks for.
+#[derive(Debug, Default)]
+pub(crate) struct Host {
+    /// As the client wrote it.
+    pub(crate) given: String,
+    /// In lower case, without port and trailing dot.
+    pub(crate) name: String,
+    pub(crate) port: Option<u16>,
+}
+
+impl Host {
+    /// Refuses what a backend might read as another host than the one whose rules are applied.
+    pub(crate) fn of(request: &Parts) -> Result<Self, Failure> {
+        let bad = || Failure::BadRequest("the host is malformed");
+        let mut headers = request.headers.get_all(header::HOST).iter();
+        let authority = match (request.uri.authority(), headers.next(), headers.next()) {
+            (_, _, Some(_)) => return Err(bad()),
+            (Some(authority), ..) => authority.clone(),
+            (None, Some(header), _) if !header.is_empty() => {
+                Authority::try_from(header.as_bytes()).map_err(|_| bad())?
+            }
+            (None, ..) => return Ok(Self::default()),
+        };
+        let (given, host, port) = (authority.as_str(), authority.host(), authority.port_u16());
+        let rest = given.strip_prefix(host).filter(|_| !given.contains('@')).ok_or_else(bad)?;
+        let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-._[]:".contains(&it));
+        if !is_plain || name.split('.').any(str::is_empty) || (port.is_none() && rest.len() > 1) {
+            return Err(bad());
+        }
+        Ok(Self { given: given.to_owned(), name, port })
+    }
+}
+
+/// Removes what is about the connection, be it named there.
+pub(crate) fn strip(headers: &mut HeaderMap) {
+    let named: Vec<HeaderName> = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .filter_map(|name| name.trim().parse().ok())
+        .collect();
+    for name in OF_CONNECTIONS.iter().chain(&named) {
+        headers.remove(name);
+    }
+}
+
+/// HTTP/2 may split what is one header in HTTP/1.1 (RFC 9113, section 8.2.3).
+pub(crate) fn join_cookies(headers: &mut HeaderMap) {
+    let all: Vec<&[u8]> =
+        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if all.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&all.join(&b"; "[..]))
+    {
+        headers.insert(header::COOKIE, joined);
+    }
+}
+
+pub(crate) fn upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
+    if let Some(protocol) = protocol {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(header::UPGRADE, protocol);
+    }
+}
+
+/// Says who asked, in the headers that other ingress controllers use.
+pub(crate) fn identify(headers: &mut HeaderMap, host: &str, from: &Origin) {
+    // CGI and its heirs do not tell `_` from `-`.
+    let is_forged = |name: &str| {
+        OF_PROXIES.contains(&name)
+            || (name.contains('_') && OF_PROXIES.contains(&name.replace('_', "-").as_str()))
+    };
+    let forged: Vec<_> = headers.keys().filter(|name| is_forged(name.as_str())).cloned().collect();
+    for name in forged {
+        headers.remove(name);
+    }
+    let (client, port) = (from.client.to_string(), from.port.to_string());
+    let protocol = from.scheme();
+    let forwarded = match from.client {
+        IpAddr::V4(_) => format!("for={client};host=\"{host}\";proto={protocol}"),
+        IpAddr::V6(_) => format!("for=\"[{client}]\";host=\"{host}\";proto={protocol}"),
+    };
+    for (name, value) in [
+        ("host", host),
+        ("forwarded", &forwarded),
+        ("x-forwarded-for", &client),
+        ("x-real-ip", &client),
+        ("x-forwarded-host", host),
+        ("x-forwarded-port", &port),
+        ("x-forwarded-proto", protocol),
+        ("x-forwarded-scheme", protocol),
+        ("x-scheme", protocol),
+    ] {
+        match HeaderValue::from_str(value) {
+            Ok(value) => drop(headers.insert(HeaderName::from_static(name), value)),
+            Err(_) => drop(headers.remove(name)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_has_one_name_or_is_refused() {
+        let name = |hosts: &[&str]| {
+            let request =
+                hosts.iter().fold(http::Request::get("/"), |it, host| it.header("host", *host));
+            Host::of(&request.body(()).unwrap().into_parts().0).ok().map(|host| host.name)
+        };
+        for (host, wanted) in
+            [("A.example.:8080", "a.example"), ("a:", "a"), ("[::1]:80", "[::1]"), ("", "")]
+        {
+            assert_eq!(name(&[host]).as_deref(), Some(wanted));
+        }
+        for hosts in [&["a", "b"][..], &["a:x"], &["a@b"], &["a@a"], &["a.."], &["a,b"], &["a/b"]] {
+            assert_eq!(name(hosts), None, "{hosts:?}");
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Sends a request to a backend: connection pools, TLS, external names, and why it failed.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::{Request, Response, Uri};
+use hyper::body::{Body as _, Incoming};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::client::legacy::{self, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kijabi_client::Key;
+use kijabi_common::tasks;
+use parking_lot::Mutex;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::sync::Semaphore;
+
+use crate::backends::{Backends, Endpoints};
+use crate::body::{self, Body};
+use crate::failure::Failure;
+use crate::limits::{IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
+
+static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
+
+type Pool = Client<HttpsConnector<HttpConnector<Resolver>>, Body>;
+
+/// How a backend is spoken to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Protocol {
+    pub(crate) is_tls: bool,
+    pub(crate) is_http2: bool,
+}
+
+/// Where and how one request is sent.
+pub(crate) struct Call<'a> {
+    pub(crate) service: &'a Key,
+    pub(crate) endpoints: &'a Endpoints,
+    pub(crate) protocol: Protocol,
+    pub(crate) connect_timeout: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct Upstream {
+    resolver: Resolver,
+    /// By whether they speak HTTP/2 and by connect timeout, which is a bounded number of seconds.
+    pools: Mutex<BTreeMap<(bool, Duration), Arc<Pool>>>,
+}
+
+impl Upstream {
+    pub(crate) fn new(backends: Backends) -> Self {
+        Self { resolver: Resolver(backends), pools: Mutex::default() }
+    }
+
+    fn pool(&self, is_http2: bool, connect_timeout: Duration) -> Arc<Pool> {
+        let mut pools = self.pools.lock();
+        let pool = pools.entry((is_http2, connect_timeout)).or_insert_with(|| {
+            let mut tcp = HttpConnector::new_with_resolver(self.resolver.clone());
+            tcp.enforce_http(false);
+            tcp.set_nodelay(true);
+            tcp.set_connect_timeout(Some(connect_timeout));
+            let tls = ClientConfig::builder().dangerous();
+            let mut tls =
+                tls.with_custom_certificate_verifier(Arc::new(Unverified)).with_no_client_auth();
+            tls.alpn_protocols = vec![if is_http2 { "h2" } else { "http/1.1" }.into()];
+            let pool = Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE_TIME)
+                .pool_max_idle_per_host(IDLE_MAX)
+                .http2_only(is_http2)
+                .build(HttpsConnector::from((tcp, tls)));
+            Arc::new(pool)
+        });
+        pool.clone()
+    }
+
+    /// Asks one endpoint after the other until one takes the connection. Nothing is sent twice.
+    pub(crate) async fn ask(
+        &self,
+        call: &Call<'_>,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, Failure> {
+        let pool = self.pool(call.protocol.is_http2, call.connect_timeout);
+        let (parts, first) = request.into_parts();
+        // Only a request without a body can be made anew.
+        let tries = if first.is_end_stream() { usize::MAX } else { 1 };
+        let mut first = Some(first);
+        let mut failure = Failure::NotReady(call.service.clone());
+        for address in call.endpoints.addresses.iter().take(tries) {
+            let body = first.take().unwrap_or_else(|| body::full(""));
+            let mut request = Request::from_parts(parts.clone(), body);
+            *request.uri_mut() = self.uri(call, address, &parts.uri)?;
+            match pool.request(request).await {
+                Ok(response) => return Ok(response),
+                Err(error) if error.is_connect() => failure = explain(call, &error),
+                Err(error) => return Err(explain(call, &error)),
+            }
+        }
+        Err(failure)
+    }
+
+    fn uri(&self, call: &Call<'_>, address: &str, asked: &Uri) -> Result<Uri, Failure> {
+        let refused = |why: &str| Failure::ExternalName(call.service.clone(), why.to_owned());
+        // The connector does not ask the resolver about a literal address.
+        if call.endpoints.is_external
+            && address.parse().is_ok_and(|address| !self.resolver.is_outside(address))
+        {
+            return Err(refused(&Unresolved::Inside.to_string()));
+        }
+        let path = asked.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
+        let scheme = if call.protocol.is_tls { "https" } else { "http" };
+        let uri = Uri::builder().scheme(scheme).authority(address).path_and_query(path);
+        uri.build().map_err(|_| refused("is not a host name"))
+    }
+}
+
+fn explain(call: &Call<'_>, error: &legacy::Error) -> Failure {
+    let service = call.service.clone();
+    let top: &(dyn Error + 'static) = error;
+    let root = std::iter::successors(Some(top), |it| (*it).source()).last().unwrap_or(top);
+    let is_timeout = root.is::<tokio::time::error::Elapsed>()
+        || root.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::TimedOut);
+    if root.is::<Unresolved>() {
+        Failure::ExternalName(service, root.to_string())
+    } else if error.is_connect() && is_timeout {
+        Failure::ConnectTimeout(service, call.connect_timeout.as_secs())
+    } else if error.is_connect() {
+        Failure::Connect(service, root.to_string())
+    } else {
+        let spoken = match (call.protocol.is_tls, call.protocol.is_http2) {
+            (false, false) => "HTTP",
+            (true, false) => "HTTPS",
+            (false, true) => "GRPC",
+            (true, true) => "GRPCS",
+        };
+        Failure::BadAnswer(service, format!("{root} (backend-protocol {spoken})"))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Unresolved {
+    #[error("does not resolve")]
+    Unknown,
+    #[error("leads to this machine, a link-local address or into the cluster")]
+    Inside,
+}
+
+/// Resolves the names of ExternalName Services, to addresses outside the cluster only: the controller
+/// runs on a control plane machine and is not subject to network policies.
+#[derive(Clone, Debug)]
+struct Resolver(Backends);
+
+impl Resolver {
+    fn is_outside(&self, address: SocketAddr) -> bool {
+        let address = address.ip().to_canonical();
+        let (is_link_local, any) = match address {
+            IpAddr::V4(it) => (it.is_link_local(), "0.0.0.0:0"),
+            IpAddr::V6(it) => (it.is_unicast_link_local(), "[::]:0"),
+        };
+        // Connecting a UDP socket sends nothing, and shows the source address of the route.
+        let is_own = || {
+            let socket = UdpSocket::bind(any)?;
+            socket.connect((address, 1))?;
+            io::Result::Ok(socket.local_addr()?.ip() == address)
+        };
+        let is_special = is_link_local || address.is_loopback() || address.is_unspecified();
+        !is_special && !is_own().unwrap_or(false) && !self.0.is_in_cluster(address)
+    }
+}
+
+impl tower::Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = Unresolved;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Unresolved>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Unresolved>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        let resolver = self.clone();
+        Box::pin(async move {
+            let turn = LOOKUPS.acquire().await;
+            let lookup = tasks::blocking(move || {
+                let _turn = turn;
+                let all = (name.as_str(), 0).to_socket_addrs().map_err(|_| Unresolved::Unknown)?;
+                let outside: Vec<_> = all.filter(|it| resolver.is_outside(*it)).collect();
+                if outside.is_empty() { Err(Unresolved::Inside) } else { Ok(outside.into_iter()) }
+            });
+            lookup.await.unwrap_or(Err(Unresolved::Unknown))
+        })
+    }
+}
+
+/// Encrypts without authenticating the backend, as ingress-nginx does by default. Where any key is
+/// accepted a signature proves nothing, and checking it would refuse version 1 certificates.
+#[derive(Debug)]
+struct Unverified;
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let provider = rustls::crypto::ring::default_provider();
+        provider.signature_verification_algorithms.supported_schemes()
+    }
+}
