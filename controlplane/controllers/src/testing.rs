@@ -83,3 +83,56 @@ pub(crate) fn signing_request(
         .unwrap(),
     )
 }
+
+/// Draws values at the ends of what validation allows. A seed always gives the same ones.
+pub(crate) struct Extremes(pub(crate) u64);
+
+impl Extremes {
+    pub(crate) fn of<T: Clone>(&mut self, all: &[T]) -> T {
+        // SplitMix64.
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        all[(mixed >> 33) as usize % all.len()].clone()
+    }
+
+    pub(crate) fn flag(&mut self) -> bool {
+        self.of(&[false, true])
+    }
+
+    pub(crate) fn count(&mut self) -> i32 {
+        self.of(&[0, 1, 2, 3, 100, 1 << 30, i32::MAX - 1, i32::MAX])
+    }
+
+    pub(crate) fn seconds(&mut self) -> i64 {
+        self.of(&[0, 1, 60, 1 << 31, i64::MAX / 1_000, i64::MAX])
+    }
+
+    /// A number, or a percentage up to 100.
+    pub(crate) fn portion(&mut self) -> Value {
+        let count = json!(self.count());
+        self.of(&[count, json!("0%"), json!("1%"), json!("100%")])
+    }
+
+    pub(crate) fn time(&mut self) -> Value {
+        self.of(&[json!("0001-01-01T00:00:00Z"), time(0), time(999), json!("9999-12-30T00:00:00Z")])
+    }
+
+    /// Gives a pod a name and any state.
+    pub(crate) fn pod(&mut self, pod: &Pod, name: &str) -> Arc<Pod> {
+        let mut pod = json!(pod);
+        (pod["metadata"]["name"], pod["metadata"]["uid"]) = (json!(name), json!(name));
+        pod["metadata"]["creationTimestamp"] = self.time();
+        if self.of(&[false, false, true]) {
+            pod["metadata"]["deletionTimestamp"] = self.time();
+            pod["metadata"]["deletionGracePeriodSeconds"] = json!(self.seconds());
+        }
+        let phase = self.of(&["Pending", "Running", "Running", "Succeeded", "Failed"]);
+        let ready = self.of(&["True", "True", "False"]);
+        pod["status"] = json!({"phase": phase, "startTime": self.time(),
+            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": self.time()}],
+            "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
+                "restartCount": self.count()}]});
+        Arc::new(serde_json::from_value(pod).unwrap())
+    }
+}

@@ -3,6 +3,8 @@
 //! Owns: which changes wake which CronJob. Must not know: pods. A newcomer's trap: a new schedule is not
 //! held against the past, or it would start a job for a time before it was there.
 
+#[cfg(test)]
+mod extremes;
 mod plan;
 mod reconcile;
 mod schedule;

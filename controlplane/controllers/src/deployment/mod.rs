@@ -4,6 +4,8 @@
 //! newcomer's trap: a deployment never touches pods; it only gives its ReplicaSets their sizes.
 
 mod cleanup;
+#[cfg(test)]
+mod extremes;
 mod plan;
 #[cfg(test)]
 mod plan_tests;

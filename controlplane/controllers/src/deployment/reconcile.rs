@@ -181,7 +181,7 @@ impl Deployments {
             return Ok(());
         }
         let mut status = latest.status.clone().unwrap_or_default();
-        status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
+        status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
         let namespace = latest.metadata.namespace.clone().unwrap_or_default();
         write_status(&self.api(&namespace).0, latest, status).await?;
         Err(Error::NotYet(format!("the name {name} is taken by another ReplicaSet")))

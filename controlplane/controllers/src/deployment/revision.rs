@@ -43,7 +43,7 @@ pub(crate) fn revision_of(annotations: &Annotations) -> i64 {
 
 /// The number the newest set must have, above all older ones.
 pub(crate) fn next_revision<'a>(old: impl IntoIterator<Item = &'a Set>) -> i64 {
-    old.into_iter().map(|set| revision_of(&set.annotations)).max().unwrap_or(0) + 1
+    old.into_iter().map(|set| revision_of(&set.annotations)).max().unwrap_or(0).saturating_add(1)
 }
 
 /// What the newest set's annotations should be; equal to `present` if nothing is to be done.
@@ -78,11 +78,12 @@ fn remember(annotations: &mut Annotations, revision: i64) {
     let mut numbers: Vec<&str> = history.split(',').filter(|number| !number.is_empty()).collect();
     let revision = revision.to_string();
     numbers.push(&revision);
-    let length = |numbers: &[&str]| numbers.iter().map(|number| number.len() + 1).sum::<usize>();
-    while length(&numbers) > HISTORY_CHARS_MAX && numbers.len() > 1 {
-        numbers.remove(0);
-    }
-    let joined = numbers.join(",");
+    let mut length = 0;
+    let fitting = numbers.iter().rev().take_while(|number| {
+        length += number.len() + 1;
+        length <= HISTORY_CHARS_MAX
+    });
+    let joined = numbers[numbers.len() - fitting.count()..].join(",");
     annotations.insert(REVISION_HISTORY.to_owned(), joined);
 }
 

@@ -56,7 +56,7 @@ fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
     let minimum = pass.replicas() - max_unavailable(&pass.deployment);
     let total = sum(&pass.sets.all(), |set| set.replicas);
     let new_unavailable = newest.replicas - newest.available;
-    let spare = total - minimum - new_unavailable;
+    let spare = (total - minimum).saturating_sub(new_unavailable);
     if spare <= 0 {
         return false;
     }

@@ -65,7 +65,7 @@ pub(crate) fn proportion(
     if set.replicas == 0 || to_add == 0 || to_add == added {
         return 0;
     }
-    let allowed = to_add - added;
+    let allowed = to_add.saturating_sub(added);
     let fraction = fraction(set, deployment, before);
     if to_add > 0 { fraction.min(allowed) } else { fraction.max(allowed) }
 }
@@ -78,7 +78,7 @@ fn fraction(set: &Set, deployment: &Deployment, before: i32) -> i32 {
     if before == 0 {
         return 0;
     }
-    let max = f64::from(replicas + max_surge(deployment));
+    let max = f64::from(replicas.saturating_add(max_surge(deployment)));
     let size = f64::from(set.replicas) * max / f64::from(before);
     size.round() as i32 - set.replicas
 }

@@ -75,18 +75,18 @@ fn share_out(pass: &mut Pass) {
     });
     let status_replicas =
         pass.deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0);
-    let mut added = 0;
+    let mut added = 0_i32;
     let mut sizes = Vec::with_capacity(sets.len());
     for set in &sets {
         let before = written(&set.annotations, MAX_REPLICAS)
             .filter(|max| *max > 0)
             .unwrap_or(status_replicas);
         let share = proportion(set, &pass.deployment, before, to_add, added);
-        added += share;
-        sizes.push(set.replicas + share);
+        added = added.saturating_add(share);
+        sizes.push(set.replicas.saturating_add(share).max(0));
     }
     if let Some(first) = sizes.first_mut() {
-        *first = (*first + to_add - added).max(0);
+        *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
     }
     for (set, size) in sets.iter().zip(sizes) {
         pass.scale(set, size);

@@ -3,6 +3,8 @@
 //! Owns: which changes wake which budget. Must not know: evictions; the API server takes what is allowed
 //! from the status that is written here.
 
+#[cfg(test)]
+mod extremes;
 mod plan;
 mod reconcile;
 mod scale;

@@ -5,6 +5,8 @@
 
 mod condition;
 mod count;
+#[cfg(test)]
+mod extremes;
 mod failure;
 mod indexes;
 mod orphans;

@@ -3,6 +3,8 @@
 //! Owns: which changes wake which autoscaler. Must not know: the kinds that are scaled; each has a scale.
 
 mod behavior;
+#[cfg(test)]
+mod extremes;
 mod measure;
 mod metric;
 mod plan;

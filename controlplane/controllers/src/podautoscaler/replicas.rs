@@ -215,7 +215,8 @@ impl Aim {
                 if asked == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
-                let percent = (i128::from(used) * 100 / i128::from(asked)) as i32;
+                let percent = i128::from(used) * 100 / i128::from(asked);
+                let percent = percent.clamp(i32::MIN.into(), i32::MAX.into()) as i32;
                 let milli = used / known().count() as i64;
                 let found = Proposal { milli, percent: Some(percent), replicas: 0 };
                 Ok((f64::from(percent) / f64::from(*target), found))

@@ -4,6 +4,8 @@
 //! two pods with one name cannot be, so the old one must be gone before the new one comes.
 
 mod claims;
+#[cfg(test)]
+mod extremes;
 mod identity;
 mod plan;
 mod reconcile;
