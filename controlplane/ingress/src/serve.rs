@@ -77,7 +77,8 @@ impl Server {
             let client = client.ip().to_canonical();
             let Some(place) = self.places.take(client) else { continue };
             let (server, from) = (self.clone(), Origin { client, port, is_tls, place });
-            tasks::spawn("ingress-connection", async move {
+            // The connection ends by itself after the shutdown, once its requests are answered.
+            tasks::spawn_isolated("ingress-connection", Shutdown::new(), async move {
                 server.connection(stream, from).await;
             });
         }
