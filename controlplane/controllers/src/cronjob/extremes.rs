@@ -8,8 +8,14 @@ use crate::testing::{Extremes, at};
 
 #[test]
 fn nothing_starts_before_its_time() {
-    let schedules =
-        ["* * * * *", "0,1 0 29 2 *", "0 0 31 2 *", "@every 1ns", "@every 2562047h", "*/59 * * * 0"];
+    let schedules = [
+        "* * * * *",
+        "0,1 0 29 2 *",
+        "0 0 31 2 *",
+        "@every 1ns",
+        "@every 2562047h",
+        "*/59 * * * 0",
+    ];
     let now = at(1_800_000_000);
     for seed in 0..200 {
         let mut draw = Extremes(seed);

@@ -52,7 +52,9 @@ fn no_set_gets_a_negative_size() {
         let mut draw = Extremes(seed);
         let sets: Vec<Set> = (0..draw.of(&[0, 1, 2, 4])).map(|it| set(&mut draw, it)).collect();
         for step in plan(&deployment(&mut draw), &sets, at(1_000)) {
-            if let RolloutStep::Create { replicas: size, .. } | RolloutStep::Scale { to: size, .. } = step {
+            if let RolloutStep::Create { replicas: size, .. }
+            | RolloutStep::Scale { to: size, .. } = step
+            {
                 assert!(size >= 0, "seed {seed}");
             }
         }

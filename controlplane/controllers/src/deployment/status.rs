@@ -95,7 +95,8 @@ pub(crate) fn calculate(
     let available = sum(sets, |set| set.available);
     let unavailable = (sum(sets, |set| set.replicas) - available).max(0);
     let some = |figure: i32| (figure != 0).then_some(figure);
-    let terminating = sets.iter().try_fold(0_i32, |all, set| Some(all.saturating_add(set.terminating?)));
+    let terminating =
+        sets.iter().try_fold(0_i32, |all, set| Some(all.saturating_add(set.terminating?)));
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
         replicas: some(sum(sets, |set| set.current)),

@@ -66,9 +66,11 @@ impl Count {
         let counts =
             |pod: &&Arc<Pod>| judge(spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored;
         let failed = count.new_failed.iter().filter(counts).count() as i32;
-        count.failed = status.failed.unwrap_or(0).saturating_add(length(&uncounted.failed) + failed);
+        count.failed =
+            status.failed.unwrap_or(0).saturating_add(length(&uncounted.failed) + failed);
         let succeeded = count.new_succeeded.len() as i32;
-        count.succeeded = status.succeeded.unwrap_or(0).saturating_add(length(&uncounted.succeeded) + succeeded);
+        count.succeeded =
+            status.succeeded.unwrap_or(0).saturating_add(length(&uncounted.succeeded) + succeeded);
         if is_indexed {
             let before = status.completed_indexes.as_deref().unwrap_or_default();
             let new = count.new_succeeded.iter().filter_map(|pod| index_of(pod));

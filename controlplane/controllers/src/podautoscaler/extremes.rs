@@ -54,7 +54,8 @@ fn a_new_size_is_within_the_bounds() {
         for now in [1_000, 1_015, 1_030].map(at) {
             let (wanted, present) = (draw.count(), draw.count());
             let measured = Ok(vec![Ok(measured.clone())]);
-            let view = View { autoscaler: &autoscaler, wanted, present, pods: &pods, measured, now };
+            let view =
+                View { autoscaler: &autoscaler, wanted, present, pods: &pods, measured, now };
             if let Some((size, _)) = plan(&view, &mut history).rescale {
                 assert!((least..=most).contains(&size), "seed {seed}");
                 history.changed(wanted, size, now);
