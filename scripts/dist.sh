@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Makes what people install: `dist.sh [FOLDER]` (default: dist) makes, for this machine's architecture,
-# a .tar.gz, a Debian package and a container image of one static program, and their checksums.
+# a .tar.gz, a Debian package and a container image of one static program, the script that installs
+# the .tar.gz, and their checksums.
 # The same commit gives the same files. With KIJABI_BINARY=FILE that program is packed, and none built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -88,8 +89,8 @@ Version: $debian_version
 Architecture: $arch
 Maintainer: The Kijabi authors
 Installed-Size: $(du --summarize --apparent-size --block-size=1K "$usr" | cut -f 1)
-Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, busybox-static, nftables, iproute2, e2fsprogs
-Recommends: kubernetes-client | kubectl
+Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iptables, iproute2, e2fsprogs, ca-certificates, tzdata
+Recommends: kubernetes-client | kubectl, busybox-static | busybox
 Section: admin
 Priority: optional
 Description: cluster control plane: etcd v3 store, Kubernetes API, node agents
@@ -101,4 +102,5 @@ TEXT
 dpkg-deb --root-owner-group --build "$work/package" "$out/kijabi_${debian_version}_$arch.deb" >/dev/null
 
 "$program" container-image --program "$program" --output "$out/$name.oci.tar"
-(cd "$out" && sha256sum kijabi* >SHA256SUMS && ls -sh)
+install -m 0755 packaging/install.sh "$out/"
+(cd "$out" && sha256sum install.sh kijabi* >SHA256SUMS && ls -sh)

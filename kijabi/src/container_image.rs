@@ -12,7 +12,31 @@ use crate::cli;
 /// Most runtimes bring one of their own.
 const HOSTS: &str = "127.0.0.1 localhost\n::1 localhost\n";
 
-/// Writes the image as an OCI archive. The same program gives the same bytes.
+/// The public CAs, for OIDC issuers, webhooks and S3.
+const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// The time zones, for CronJobs.
+const ZONES: &str = "/usr/share/zoneinfo";
+
+/// Adds this machine's `path` with all below it, in a fixed order.
+fn add_tree(path: &str, files: &mut Vec<File>) -> std::io::Result<()> {
+    let (name, kind) = (&path[1..], std::fs::symlink_metadata(path)?.file_type());
+    if kind.is_symlink() {
+        files.push(File::link(name, std::fs::read_link(path)?.to_string_lossy()));
+    } else if kind.is_file() {
+        files.push(File::new(name, 0o644, std::fs::read(path)?));
+    } else {
+        files.push(File::folder(name, 0o755));
+        let entries = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
+        let mut entries = entries.collect::<std::io::Result<Vec<_>>>()?;
+        entries.sort();
+        for entry in entries.iter().filter(|it| !it.ends_with("right") && !it.ends_with("posix")) {
+            add_tree(&entry.to_string_lossy(), files)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes the image as an OCI archive. The same program on the same system gives the same bytes.
 pub(crate) fn write(args: &cli::ContainerImage) -> anyhow::Result<()> {
     let program = match &args.program {
         Some(program) => program.clone(),
@@ -22,7 +46,7 @@ pub(crate) fn write(args: &cli::ContainerImage) -> anyhow::Result<()> {
         std::fs::read(&program).with_context(|| format!("cannot read {}", program.display()))?;
     let label =
         |name: &str, value: &str| (format!("org.opencontainers.image.{name}"), value.to_owned());
-    let spec = Spec {
+    let mut spec = Spec {
         name: args.name.clone(),
         files: vec![
             File::folder("etc", 0o755),
@@ -49,6 +73,12 @@ pub(crate) fn write(args: &cli::ContainerImage) -> anyhow::Result<()> {
         .into(),
         ..Spec::default()
     };
+    spec.files.extend(["etc/ssl", "etc/ssl/certs", "usr/share"].map(|it| File::folder(it, 0o755)));
+    let bundle = std::fs::read(CA_BUNDLE)
+        .with_context(|| format!("cannot read {CA_BUNDLE} (Debian package ca-certificates)"))?;
+    spec.files.push(File::new(&CA_BUNDLE[1..], 0o644, bundle));
+    add_tree(ZONES, &mut spec.files)
+        .with_context(|| format!("cannot read {ZONES} (Debian package tzdata)"))?;
     std::fs::write(&args.output, image::build(&spec)?)
         .with_context(|| format!("cannot write {}", args.output.display()))
 }

@@ -9,9 +9,6 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use kijabi_agent::image::{self, File, Spec};
 
-/// Where Debian's busybox-static installs its program.
-const BUSYBOX: &str = "/bin/busybox";
-
 /// PID 1: serves until it is told to end.
 const START: &str = "#!/bin/busybox sh\n\
     trap 'exit 0' TERM INT\n\
@@ -23,8 +20,6 @@ pub(crate) fn image(name: &str, server: &str) -> anyhow::Result<Vec<u8>> {
     if server.contains(['\n', '\r', '"', '$', '`', '\\']) {
         bail!("the server header may hold no quotes, line breaks or shell characters");
     }
-    let busybox = std::fs::read(BUSYBOX)
-        .with_context(|| format!("{BUSYBOX} cannot be read (Debian package busybox-static)"))?;
     let answer = format!(
         "#!/bin/busybox sh\n\
          echo \"Server: {server}\"\n\
@@ -34,16 +29,17 @@ pub(crate) fn image(name: &str, server: &str) -> anyhow::Result<Vec<u8>> {
     );
     let spec = Spec {
         name: name.to_owned(),
-        files: vec![
-            File::folder("bin", 0o755),
-            File::new("bin/busybox", 0o755, busybox),
-            File::link("bin/sh", "busybox"),
-            File::new("bin/start", 0o755, START),
-            File::folder("www", 0o755),
-            File::folder("www/cgi-bin", 0o755),
-            File::new("www/cgi-bin/index.cgi", 0o755, answer),
-            File::folder("tmp", 0o1777),
-        ],
+        files: image::busybox::files()?
+            .into_iter()
+            .chain([
+                File::link("bin/sh", "busybox"),
+                File::new("bin/start", 0o755, START),
+                File::folder("www", 0o755),
+                File::folder("www/cgi-bin", 0o755),
+                File::new("www/cgi-bin/index.cgi", 0o755, answer),
+                File::folder("tmp", 0o1777),
+            ])
+            .collect(),
         entrypoint: vec!["/bin/start".into()],
         env: vec!["PATH=/bin".into()],
         exposed_ports: vec!["80/tcp".into()],

@@ -8,6 +8,7 @@ mod backup;
 mod cli;
 mod container_image;
 mod demo;
+mod image;
 mod member;
 mod migrate;
 mod run;
@@ -27,6 +28,7 @@ static ALLOCATOR: kijabi_allocator::MiMalloc = kijabi_allocator::MiMalloc;
 
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();
+    kijabi_allocator::use_built_in_name_services();
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
     let rest: Vec<OsString> = arguments.collect();

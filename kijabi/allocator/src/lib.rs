@@ -30,3 +30,18 @@ pub fn give_back() {
         libmimalloc_sys::mi_collect(true);
     }
 }
+
+/// Makes a statically linked glibc look host names up in `/etc/hosts` and DNS only. It would load the
+/// modules that `nsswitch.conf` names, and crash in those of another glibc. Call it before any lookup.
+pub fn use_built_in_name_services() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    #[allow(unsafe_code, reason = "glibc only reads the two strings, which are static")]
+    unsafe {
+        use std::ffi::{c_char, c_int};
+
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+        }
+        __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr());
+    }
+}

@@ -78,6 +78,9 @@ pub(crate) enum Command {
     Export(backup::Export),
     /// Print the administrator's kubeconfig.
     Kubeconfig(Kubeconfig),
+    /// Import and list the container images of this machine's node.
+    #[command(subcommand)]
+    Image(crate::image::Command),
     /// Assemble the demo web server's image and import it, or write it to a file.
     DemoImage(DemoImage),
     /// Write this program's own container image to a file.

@@ -4,22 +4,16 @@
 //! them are made, so that everything that is wrong is said at once.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::bail;
+use kijabi_agent::containerd::{self, Paths, extra, registries};
+use kijabi_agent::packages::{self, Package};
 
 use super::say;
 
-/// Programs that the node agent runs, and Debian's packages with them.
-const PROGRAMS: [(&str, &str); 5] = [
-    ("containerd", "containerd"),
-    ("runc", "runc"),
-    ("busybox", "busybox-static"),
-    ("nft", "nftables"),
-    ("ip", "iproute2"),
-];
-/// Folders that may hold the CNI plug-ins.
-const CNI_FOLDERS: [&str; 2] = ["/opt/cni/bin", "/usr/lib/cni"];
+/// The variables of the systemd service.
+const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";
 /// Free space that the data folder should have.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
@@ -94,17 +88,9 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
         }
     }
     if plan.own_runtime {
-        for (program, package) in PROGRAMS {
-            if find(program).is_none() {
-                let text = format!("{program} not found in system path: apt-get install {package}");
-                add(true, &format!("FileExisting-{program}"), text);
-            }
-        }
-        if !CNI_FOLDERS.iter().any(|folder| Path::new(folder).join("bridge").exists()) {
-            let text = "the CNI plug-ins are missing: apt-get install containernetworking-plugins";
-            add(true, "FileExisting-cni", text.into());
-        }
+        check_runtime(plan.data, &mut add);
     }
+    check_system(&mut add);
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
         let text = "swap is on: pods may become slow without a sign of it; swapoff -a";
         add(false, "Swap", text.into());
@@ -131,11 +117,61 @@ fn is_node_name(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(is_label)
 }
 
-fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    // Debian's users may lack these in their path; the agent does not.
-    let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    folders.map(|folder| folder.join(program)).find(|file| file.is_file())
+/// What the agent's own containerd needs.
+fn check_runtime(data: &Path, add: &mut impl FnMut(bool, &str, String)) {
+    let optional = [("iptables", Package::Iptables), ("mkfs.ext4", Package::E2fsprogs)];
+    let optional = optional.into_iter().filter(|(program, _)| !packages::is_installed(program));
+    let required = containerd::missing_programs().map(|it| (true, it));
+    for (is_error, (program, package)) in required.chain(optional.map(|it| (false, it))) {
+        let text = format!("{program} not found in system path: {}", package.hint());
+        add(is_error, &format!("FileExisting-{program}"), text);
+    }
+    if let Err(error) = containerd::config::cni_folder() {
+        add(true, "FileExisting-cni", error.to_string());
+    }
+    for controller in kijabi_agent::missing_controllers("/sys/fs/cgroup".as_ref()) {
+        let text = format!(
+            "missing required cgroups: {controller}; add cgroup_enable={controller} to the kernel's \
+             command line (on a Raspberry Pi in /boot/firmware/cmdline.txt) and reboot"
+        );
+        add(controller != "pids", "SystemVerification", text);
+    }
+    let paths = Paths::new(&data.join(crate::run::up::AGENT_FOLDER));
+    if let Some(file) = registries::file(&paths) {
+        let texts = match registries::read(&file) {
+            Ok(read) => {
+                read.warnings.iter().map(|it| format!("{}: {it}", file.display())).collect()
+            }
+            Err(error) => vec![error.to_string()],
+        };
+        for text in texts {
+            add(false, "Registries", text);
+        }
+    }
+    if let Some(Err(error)) = paths.setting(extra::FILE).map(|file| extra::read(&file)) {
+        add(false, "ContainerdSettings", error.to_string());
+    }
+}
+
+/// What this program takes from the system and from its environment.
+fn check_system(add: &mut impl FnMut(bool, &str, String)) {
+    if jiff::tz::TimeZone::get("Europe/Berlin").is_err() {
+        let hint = Package::TimeZones.hint();
+        add(false, "TimeZones", format!("CronJobs with a timeZone will not run: {hint}"));
+    }
+    if rustls_native_certs::load_native_certs().certs.is_empty() {
+        let hint = Package::Certificates.hint();
+        add(false, "CACertificates", format!("public registries cannot be verified: {hint}"));
+    }
+    let has_proxy = ["HTTPS_PROXY", "https_proxy"].iter().any(|it| std::env::var_os(it).is_some());
+    let passed_on = std::fs::read_to_string(ENVIRONMENT_FILE).unwrap_or_default();
+    if has_proxy
+        && super::service::has_systemd()
+        && !passed_on.to_ascii_uppercase().contains("HTTPS_PROXY=")
+    {
+        let text = format!("HTTPS_PROXY applies to image pulls only if set in {ENVIRONMENT_FILE}");
+        add(false, "HTTPProxy", text);
+    }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
     systemctl(&["daemon-reload"])
 }
 
-fn has_systemd() -> bool {
+pub(super) fn has_systemd() -> bool {
     // As sd_booted(3) tells it.
     Path::new("/run/systemd/system").is_dir()
 }

@@ -93,8 +93,8 @@ def push(name, files=None, **config):
     return name
 
 
-def load(agent, name, files=None, **settings):
-    """Imports busybox plus `files` into the containerd of the agent with this directory."""
+def archive(name, files=None, **settings):
+    """Busybox plus `files`, as `docker save` writes an image."""
     content = layer(_busybox() | (files or {}))
     config = {
         "architecture": lab.run("dpkg", "--print-architecture").strip(),
@@ -104,9 +104,14 @@ def load(agent, name, files=None, **settings):
     }
     manifest = [{"Config": "config", "RepoTags": [name], "Layers": ["layer"]}]
     parts = {"manifest.json": json.dumps(manifest).encode(), "config": json.dumps(config).encode()}
-    with tempfile.NamedTemporaryFile() as archive:
-        Path(archive.name).write_bytes(layer(parts | {"layer": content}))
-        lab.run("ctr", "-a", agent / "containerd/c.sock", "-n", "k8s.io", "images", "import", archive.name)
+    return layer(parts | {"layer": content})
+
+
+def load(agent, name, files=None, **settings):
+    """Imports such an archive into the containerd of the agent with this directory."""
+    with tempfile.NamedTemporaryFile() as file:
+        Path(file.name).write_bytes(archive(name, files, **settings))
+        lab.run("ctr", "-a", agent / "containerd/c.sock", "-n", "k8s.io", "images", "import", file.name)
 
 
 def _prepare():

@@ -75,7 +75,8 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     make_packages(folder.path(), &second);
     let sums = |out: &Path| fs::read_to_string(out.join("SHA256SUMS")).expect("the checksums");
     assert_eq!(sums(&first), sums(&second));
-    assert_eq!(sums(&first).lines().count(), 3);
+    assert_eq!(sums(&first).lines().count(), 4);
+    check_install_script(&first, &folder.path().join("prefix"));
 
     let machine = Machine::new(folder.path().join("machine"));
     let package = file_ending(&first, ".deb").display().to_string();
@@ -120,7 +121,22 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     let list = "mkdir i && tar -xf \"$1\" -C i && for blob in i/blobs/sha256/*; do tar -tzf $blob 2>&-; done; true";
     let mut tar = Command::new("sh");
     tar.args(["-c", list, "sh"]).arg(image).current_dir(folder.path());
-    assert!(process::succeed(&mut tar).lines().any(|file| file == "usr/bin/kijabi"));
+    let files = process::succeed(&mut tar);
+    for wanted in ["usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC"] {
+        assert!(files.lines().any(|file| file == wanted), "{wanted}");
+    }
+}
+
+/// The script installs the archive and passes its command on, but not an archive that is damaged.
+fn check_install_script(out: &Path, prefix: &Path) {
+    let archive = file_ending(out, ".tar.gz");
+    let mut script = Command::new(out.join("install.sh"));
+    script.arg(&archive).args(["join", "--help"]).env("KIJABI_PREFIX", prefix);
+    assert!(process::succeed(&mut script).contains("--discovery-token"));
+    assert!(prefix.join("share/man/man1/kijabi-init.1.gz").exists());
+    fs::write(&archive, "damaged").expect("damage the archive");
+    let said = process::run(&mut script).stderr;
+    assert!(String::from_utf8_lossy(&said).contains("does not match"));
 }
 
 /// Asks systemd about the unit, for a program that is there.

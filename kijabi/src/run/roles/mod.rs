@@ -47,6 +47,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Backup(args) => backup::backup(args),
         Command::Import(args) => backup::import(&args),
         Command::Export(args) => backup::export(args),
+        Command::Image(args) => component::run(|_| crate::image::run(args)),
         Command::DemoImage(args) => component::run(|_| demo_image(args)),
         Command::Bench(args) => component::run(|_| kijabi_benches::load::run(*args)),
         Command::Store

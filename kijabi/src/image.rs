@@ -1,0 +1,160 @@
+//! `kijabi image`: the images of this machine's node, and where it pulls them from.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Subcommand};
+use kijabi_agent::containerd::{Paths, registries};
+use kijabi_agent::image::import::import_from;
+use kijabi_agent::image::reference;
+use kijabi_agent::runtime::cri::{Cri, socket_path};
+use kijabi_agent::runtime::{Image, Runtime as _};
+
+use crate::cli::DataDir;
+use crate::run::up;
+use crate::setup::settings::Settings;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Import archives of `docker save`, `podman save` or other OCI tools into this node.
+    Import {
+        /// Archives, plain or compressed with gzip, zstd, bzip2, xz or lz4; `-` is standard input.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+        /// The repository for an OCI archive that names only a tag.
+        #[arg(long)]
+        base_name: Option<String>,
+        #[command(flatten)]
+        node: Node,
+    },
+    /// List the images on this node.
+    #[command(visible_alias = "ls")]
+    List(Node),
+    /// Check a registries.yaml, and show what containerd is given from it.
+    Registries {
+        /// The file; the one that this node reads if not given.
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        data: DataDir,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Node {
+    #[command(flatten)]
+    data: DataDir,
+    /// The socket of the node's runtime; found through --data-dir if not given.
+    #[arg(long)]
+    container_runtime_endpoint: Option<PathBuf>,
+}
+
+impl Node {
+    fn socket(self) -> anyhow::Result<PathBuf> {
+        let given = match self.container_runtime_endpoint {
+            Some(endpoint) => Some(endpoint),
+            None => {
+                Settings::load(&self.data.data_dir)?.and_then(|it| it.container_runtime_endpoint)
+            }
+        };
+        let socket = given.map_or_else(|| paths(&self.data).socket, |it| socket_path(&it));
+        std::os::unix::net::UnixStream::connect(&socket).with_context(|| {
+            format!("cannot reach {} (does a node run here, and are you root?)", socket.display())
+        })?;
+        Ok(socket)
+    }
+}
+
+/// `--data-dir` may also name the directory of a `kijabi agent`.
+fn paths(data: &DataDir) -> Paths {
+    let direct = Paths::new(&data.data_dir);
+    if direct.containerd.exists() {
+        direct
+    } else {
+        Paths::new(&data.data_dir.join(up::AGENT_FOLDER))
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(command: Command) -> anyhow::Result<()> {
+    match command {
+        Command::Import { files, base_name, node } => {
+            let repository = base_name.map(|name| {
+                let full = reference::normalize(&name).context("--base-name is no image name")?;
+                anyhow::Ok(reference::repository(&full).to_owned())
+            });
+            import(&node.socket()?, &files, repository.transpose()?.as_deref()).await
+        }
+        Command::List(node) => print(&table(&Cri::connect(&node.socket()?).images().await?)),
+        Command::Registries { file, data } => {
+            let file = file.or_else(|| registries::file(&paths(&data)));
+            show_registries(&file.context("there is no /etc/kijabi/registries.yaml")?)
+        }
+    }
+}
+
+fn print(text: &str) -> anyhow::Result<()> {
+    std::io::stdout().write_all(text.as_bytes()).context("cannot write to standard output")
+}
+
+/// A file that fails does not keep the others from being imported.
+async fn import(socket: &Path, files: &[PathBuf], repository: Option<&str>) -> anyhow::Result<()> {
+    let mut failures = Vec::new();
+    for file in files {
+        match import_one(socket, file, repository).await {
+            Ok(names) => print(&(names.join("\n") + "\n"))?,
+            Err(error) => failures.push(format!("cannot import {}: {error}", file.display())),
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+async fn import_one(
+    socket: &Path,
+    file: &Path,
+    repository: Option<&str>,
+) -> anyhow::Result<Vec<String>> {
+    let is_stdin = file.as_os_str() == "-";
+    ensure!(!is_stdin || !std::io::stdin().is_terminal(), "standard input is a terminal");
+    let archive = if is_stdin {
+        std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned()?.into()
+    } else {
+        std::fs::File::open(file)?
+    };
+    Ok(import_from(socket, tokio::fs::File::from_std(archive), repository).await?)
+}
+
+/// One row for each tag, or for each digest of an image without tags.
+fn table(images: &[Image]) -> String {
+    let unnamed = vec!["<none>".to_owned()];
+    let mut rows = Vec::new();
+    for image in images {
+        let names = [&image.tags, &image.digests].into_iter().find(|names| !names.is_empty());
+        let id: String = image.id.trim_start_matches("sha256:").chars().take(12).collect();
+        let size = match image.size {
+            ..1_000_000 => format!("{:.1}kB", image.size as f64 / 1e3),
+            _ => format!("{:.1}MB", image.size as f64 / 1e6),
+        };
+        rows.extend(
+            names.unwrap_or(&unnamed).iter().map(|it| [it.clone(), id.clone(), size.clone()]),
+        );
+    }
+    rows.sort();
+    rows.insert(0, ["IMAGE", "ID", "SIZE"].map(str::to_owned));
+    let width = rows.iter().map(|row| row[0].len()).max().unwrap_or_default();
+    let lines = rows.iter().map(|[name, id, size]| format!("{name:width$}   {id:12}   {size}\n"));
+    lines.collect::<Vec<_>>().concat()
+}
+
+fn show_registries(file: &Path) -> anyhow::Result<()> {
+    let all = registries::read(file)?;
+    for (name, text) in &all.hosts {
+        print(&format!("# {name}/hosts.toml\n{text}\n"))?;
+    }
+    for (host, login) in &all.logins {
+        print(&format!("# login at {host} as {:?}\n", login.username))?;
+    }
+    ensure!(all.warnings.is_empty(), "{}: {}", file.display(), all.warnings.join("; "));
+    Ok(())
+}
