@@ -1,8 +1,8 @@
 //! Imports the archives in the agent's `images` directory when it starts.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub(crate) const RECORD: &str = "imported-images.json";
 #[derive(Deserialize, Serialize)]
 struct Imported {
     /// The archive's size and time of modification.
-    version: (u64, SystemTime),
+    version: (u64, i64, i64),
     images: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ async fn import(socket: &Path, path: &Path, before: Option<Imported>) -> Result<
     if !metadata.is_file() {
         return Err(Error::Config("not a regular file".to_owned()));
     }
-    let version = (metadata.len(), metadata.modified().map_err(Error::file(path))?);
+    let version = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
     if let Some(before) = before.filter(|it| it.version == version) {
         let stored = Cri::connect(socket).images().await?;
         let has =

@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::{keyring, reference};
 
@@ -15,7 +14,7 @@ const DOCKER_HUB: &str = "docker.io";
 /// The hosts that serve Docker Hub; containerd uses the first.
 const DOCKER_HUB_HOSTS: [&str; 2] = ["registry-1.docker.io", "index.docker.io"];
 
-type Unknown = BTreeMap<String, IgnoredAny>;
+type Unknown = BTreeMap<String, serde_json::Value>;
 
 #[derive(Default, Deserialize)]
 struct File {
