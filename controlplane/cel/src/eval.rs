@@ -116,7 +116,9 @@ impl<'a> Evaluator<'a, '_> {
         let of = self.attribute(&select.of, root)?;
         let field = |of: Value<'a>| match of {
             Value::Map(map) => map.field(&select.field).transpose(),
-            _ => Err(Fault::no_overload()),
+            // What has no fields lacks this one, too: `oldObject` is null on a create.
+            Value::List(_) => Err(Fault::no_overload()),
+            _ => Ok(None),
         };
         if select.how == How::Presence {
             let of = match of {
@@ -442,6 +444,6 @@ fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
             let found = map.find(index);
             found.unwrap_or_else(|| Err(missing(&format!("no such key: {}", shown()))))
         }
-        _ => Err(Fault::no_overload()),
+        _ => Err(missing(&format!("no such key: {}", shown()))),
     }
 }

@@ -368,3 +368,21 @@ fn no_expression_takes_for_ever() {
     let chain = vec!["true"; 12_000].join(" && ");
     assert!(matches!(evaluated(&chain), Ok((true, _))));
 }
+
+#[test]
+fn null_has_no_fields() {
+    all_true(
+        r"
+        !has(dyn(null).data) && !dyn(null).?spec.hasValue() && !dyn(null)[?'a'].hasValue()
+        dyn(null).?spec.replicas.orValue(1) == 1 && !has(dyn('text').data)
+        ",
+    );
+    assert_eq!(evaluated("dyn(null).data == 1"), Err("no such key: data".into()));
+}
+
+#[test]
+fn is_url_costs_the_same_for_any_text() {
+    let estimate = |source| program(source, &shape()).map(|program| program.cost_max());
+    assert_eq!(estimate("isURL(self.note)"), Ok(3));
+    assert_eq!(estimate("isIP(self.note)"), Ok(314_575));
+}

@@ -2,7 +2,7 @@
 //!
 //! Owns: what each type can become, and numbers as Go writes them.
 
-use super::super::cost::Cost::{One, Scan, ToBytes, ToText};
+use super::super::cost::Cost::{One, Rewrite, ToBytes, ToText};
 use super::super::functions::{Context, Definition};
 use super::super::meter::Fault;
 use super::super::time::{Moment, duration, seconds};
@@ -77,7 +77,7 @@ pub(super) const TABLE: &[Definition] = &[
     ("getMinutes", time_part, TIME),
     ("getSeconds", time_part, TIME),
     ("getMilliseconds", time_part, TIME),
-    ("jsonpatch.escapeKey", escape_key, &[("(string) string", Scan)]),
+    ("jsonpatch.escapeKey", escape_key, &[("(string) string", Rewrite)]),
 ];
 
 type Overloads = &'static [(&'static str, super::super::cost::Cost)];

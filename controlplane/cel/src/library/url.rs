@@ -5,14 +5,15 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use super::super::cost::Cost::{One, Rewrite, Scan};
+use super::super::cost::Cost::{One, Rewrite};
 use super::super::functions::{Context, Definition};
 use super::super::meter::Fault;
 use super::super::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("url", url, &[("(string) url", Rewrite)]),
-    ("isURL", is_url, &[("(string) bool", Scan)]),
+    // Unlike `isIP` and the others, Kubernetes has no cost rule for this one.
+    ("isURL", is_url, &[("(string) bool", One)]),
     ("getScheme", part, &[("url.() string", One)]),
     ("getHost", part, &[("url.() string", One)]),
     ("getHostname", part, &[("url.() string", One)]),
