@@ -1,0 +1,63 @@
+"""Starts kube-apiserver and `kijabi apiserver`, sends both the same requests, and sorts the differences.
+
+Neither runs controllers, so objects change only when a suite changes them.
+"""
+
+import argparse
+import importlib
+import subprocess
+from pathlib import Path
+
+from harness.servers import Servers
+
+from . import recording, report
+from .client import Side, start_kijabi
+from .compare import CLASSES
+from .run import Run
+
+SUITES = "discovery mutate custom cel access nodes tokens certificates admission guards files minimal".split()
+# Off in 1.34 and on in 1.36.
+GATES = """ClearingNominatedNodeNameAfterBinding ContainerRestartRules DRADeviceTaints DRAPartitionableDevices
+    DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume
+    MutableCSINodeAllocatableCount NominatedNodeNameForExpectation PodTopologyLabelsAdmission
+    RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation""".split()
+
+
+def start_kubernetes(servers: Servers, program: str, version: str) -> Side:
+    flags = ["--anonymous-auth=false", "--allow-privileged", "--enable-admission-plugins=NodeRestriction"]
+    if version.startswith("v1.34."):
+        flags.append("--feature-gates=" + ",".join(f"{gate}=true" for gate in GATES))
+    return Side(servers.kube_apiserver(program, *flags))
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="api_diff", description=__doc__)
+    parser.add_argument("kube_apiserver", help="the path of the program")
+    parser.add_argument("suites", nargs="*", default=SUITES, help=", ".join(SUITES))
+    parser.add_argument("--sample", type=float, default=1, help="mutate: the share of its cases to send")
+    parser.add_argument("--seed", type=int, default=1, help="mutate: chooses the sample")
+    parser.add_argument("--only", default="", help="mutate: a pattern for the names of objects in seeds.yaml")
+    parser.add_argument("--show", default="LAX,STRICT,CODE,OBJECT", help="of " + ",".join(CLASSES))
+    parser.add_argument("--out", type=Path, help="a file for all differences with their requests")
+    parser.add_argument("--record", action="store_true", help=f"mutate: rewrite {recording.FILE.name}")
+    return parser.parse_intermixed_args()
+
+
+def main() -> None:
+    options = arguments()
+    version = subprocess.check_output([options.kube_apiserver, "--version"], text=True).split()[-1]
+    with Servers() as servers:
+        real = start_kubernetes(servers, options.kube_apiserver, version)
+        log = servers.enter_context(options.out.open("w", buffering=1)) if options.out else None
+        run = Run(real, start_kijabi(servers), options, log)
+        for run.suite in options.suites:
+            importlib.import_module(f"{__package__}.suites.{run.suite}").main(run)
+            print(run.suite, dict(run.counts[run.suite]), flush=True)
+    report.differences(run.differences, options.show.split(","))
+    report.total(run.counts)
+    if options.record:
+        recording.write(version, run.verdicts)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""One module for each suite. Its `main(run)` sends the cases."""
