@@ -206,7 +206,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
         false
     }
 
-    /// Whether finalizers need no domain: so it is for kinds that Kubernetes has outside of its core.
+    /// Whether finalizers need no domain: Kubernetes asks for one in most kinds, but not in all.
     fn takes_any_finalizer(&self) -> bool {
         false
     }

@@ -5,10 +5,12 @@
 
 pub mod catalogue;
 pub mod custom;
+mod gates;
 pub mod kind;
 pub mod kinds;
 pub mod openapi;
 pub mod policy;
+mod update;
 
 pub use kijabi_cel as cel;
 pub use kijabi_model::{

@@ -4,6 +4,7 @@
 //! The rules of single kinds are in `controlplane/kinds`, so that clients do not depend on them.
 
 pub mod codec;
+pub mod equality;
 pub mod field;
 pub mod look;
 pub mod managed;

@@ -145,8 +145,8 @@ impl EditFields for Value {
     }
 }
 
-/// Whether two parts of objects are the same to Kubernetes: absent, `null`, empty map and empty
-/// list are one. (Go's `equality.Semantic.DeepEqual`, except for quantities: those are canonical.)
+/// Whether two decoded values are equal if absent, `null` and the empty list are one. `{}` is a value.
+/// For structures that the server may have edited, use [`crate::equality`], which knows their types.
 pub fn same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(a), Value::Object(b)) => {
@@ -158,7 +158,6 @@ pub fn same(left: &Value, right: &Value) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(one, other)| same(one, other))
         }
         (Value::Null, Value::Array(list)) | (Value::Array(list), Value::Null) => list.is_empty(),
-        (Value::Null, Value::Object(map)) | (Value::Object(map), Value::Null) => map.is_empty(),
         _ => left == right,
     }
 }
@@ -194,4 +193,9 @@ pub fn bump_generation_if(changed: bool, object: &mut Value, old: &Value) {
     } else {
         object.child("metadata").put("generation", next);
     }
+}
+
+/// Adds one to the generation if the field at the dotted `path` changed, else keeps the old one.
+pub fn bump_generation_for(path: &str, object: &mut Value, old: &Value) {
+    bump_generation_if(crate::equality::changed(object, old, path), object, old);
 }

@@ -22,15 +22,16 @@ pub fn amount(value: &Value) -> Option<Quantity> {
 
 /// Rounds limits and requests up to a thousandth.
 pub fn round_up(resources: &mut Value) {
-    for list in ["limits", "requests"] {
-        let Some(list) = resources.child_if(list).and_then(Value::as_object_mut) else { continue };
+    round_lists(resources, &["limits", "requests"]);
+}
+
+/// Rounds the amounts in some resource lists of `owner` up to a thousandth.
+pub fn round_lists(owner: &mut Value, lists: &[&str]) {
+    for list in lists {
+        let Some(list) = owner.child_if(list).and_then(Value::as_object_mut) else { continue };
         for value in list.values_mut() {
-            let rounded =
-                amount(value).map(|amount| (amount, Quantity::from_milli(amount.milli())));
-            if let Some((amount, rounded)) = rounded
-                && amount != rounded
-            {
-                *value = rounded.to_string().into();
+            if let Some(exact) = amount(value).filter(|exact| exact.rounded_to_milli() != *exact) {
+                *value = exact.rounded_to_milli().to_string().into();
             }
         }
     }
@@ -40,27 +41,31 @@ fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// Requests of the whole pod that are missing: the sum of its containers' requests, or the limit.
+/// Fills in what a pod with resources of its own leaves out: limits of huge pages from its containers,
+/// and, if it has limits, requests from its containers or from those limits.
 pub fn default_pod_level(spec: &mut Value) {
-    if !spec.has("resources") {
+    let given = spec.get_or_null("resources");
+    if given.size("limits") + given.size("requests") == 0 {
         return;
     }
-    let sums = of_containers(spec, "requests");
+    let (limits, requests) = (of_containers(spec, "limits"), of_containers(spec, "requests"));
     let resources = spec.child("resources");
+    for (name, sum) in limits {
+        if name.starts_with("hugepages-") && !resources.get_or_null("requests").has(&name) {
+            resources.child("limits").default_to(&name, sum.to_string());
+        }
+    }
     let limits = resources.get_or_null("limits").as_object().cloned().unwrap_or_default();
-    let mut requests = resources.get_or_null("requests").as_object().cloned().unwrap_or_default();
-    for (name, sum) in sums {
-        if is_pod_level(&name) && !requests.contains_key(&name) {
-            requests.insert(name, sum.to_string().into());
+    if limits.is_empty() {
+        return;
+    }
+    for (name, sum) in requests {
+        if matches!(name.as_str(), "cpu" | "memory") {
+            resources.child("requests").default_to(&name, sum.to_string());
         }
     }
-    for (name, limit) in limits {
-        if is_pod_level(&name) && !requests.contains_key(&name) {
-            requests.insert(name, limit);
-        }
-    }
-    if !requests.is_empty() {
-        resources.put("requests", requests);
+    for (name, limit) in limits.into_iter().filter(|(name, _)| is_pod_level(name)) {
+        resources.child("requests").default_to(&name, limit);
     }
 }
 

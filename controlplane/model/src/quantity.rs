@@ -9,8 +9,9 @@ use std::fmt;
 
 /// Quantities are held in billionths: finer ones are rounded up, as Kubernetes does.
 const NANO: i128 = 1_000_000_000;
-/// The largest amount held: far above the `i64` that Kubernetes caps binary quantities at.
-const NANO_MAX: i128 = i128::MAX / 1024;
+/// The largest amount held, 1e26: far above the `i64` that Kubernetes caps binary quantities at.
+/// Larger ones and their sums count as this much.
+const NANO_MAX: i128 = 10_i128.pow(35);
 
 /// Which suffixes the canonical form uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +83,17 @@ impl Quantity {
     /// and `1E3` stay), else in canonical form (`1024Mi` becomes `1Gi`).
     pub fn canonical(text: &str) -> Result<String, QuantityError> {
         let quantity = Self::parse(text)?;
-        Ok(if is_kept(text) { text.into() } else { quantity.to_string() })
+        if is_kept(text) {
+            return Ok(text.into());
+        }
+        let huge = (quantity.nano.abs() == NANO_MAX).then(|| huge_canonical(text)).flatten();
+        Ok(huge.unwrap_or_else(|| quantity.to_string()))
+    }
+
+    /// The amount rounded up (away from zero) to a thousandth, as resource lists keep it.
+    pub fn rounded_to_milli(self) -> Self {
+        const MILLI: i128 = NANO / 1000;
+        Self { nano: round_away(self.nano, MILLI) * MILLI, format: self.format }
     }
 
     /// A whole number of units.
@@ -138,7 +149,7 @@ impl Quantity {
     /// The sum, in the format of `self` unless that is zero.
     pub fn plus(self, other: Self) -> Self {
         let format = if self.is_zero() { other.format } else { self.format };
-        Self { nano: self.nano.saturating_add(other.nano), format }
+        Self { nano: (self.nano + other.nano).clamp(-NANO_MAX, NANO_MAX), format }
     }
 
     /// The difference, in the format of `self` unless that is zero.
@@ -147,12 +158,31 @@ impl Quantity {
     }
 }
 
-/// Whether Kubernetes keeps the text of a quantity (known to parse) as it came.
-fn is_kept(text: &str) -> bool {
+/// The whole digits without leading zeros, the fraction and the suffix of a text that parses.
+fn parts(text: &str) -> (&str, &str, &str) {
     let number = text.trim_start_matches(['-', '+']).trim_start_matches('0');
     let end = number.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
     let (number, suffix) = number.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    (whole, fraction, suffix)
+}
+
+/// The canonical form of an amount that is too large to hold, made from its digits.
+fn huge_canonical(text: &str) -> Option<String> {
+    let (whole, fraction, suffix) = parts(text);
+    let (_, exponent, _) = suffix_meaning(suffix)?;
+    let all = format!("{whole}{fraction}");
+    let digits = all.trim_end_matches('0');
+    let exponent = i64::from(exponent) + whole.len() as i64 - digits.len() as i64;
+    let zeros = exponent.rem_euclid(3);
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    let number = format!("{sign}{}{}", digits.trim_start_matches('0'), "0".repeat(zeros as usize));
+    Some(if exponent == zeros { number } else { format!("{number}e{}", exponent - zeros) })
+}
+
+/// Whether Kubernetes keeps the text of a quantity (known to parse) as it came.
+fn is_kept(text: &str) -> bool {
+    let (whole, fraction, suffix) = parts(text);
     let whole = if whole.is_empty() { "0" } else { whole };
     let Some((base, exponent, _)) = suffix_meaning(suffix) else { return false };
     let digits = format!("{whole}{fraction}");
@@ -196,7 +226,7 @@ fn suffix_meaning(suffix: &str) -> Option<(u8, i32, Format)> {
         _ => {
             let digits = suffix.strip_prefix(['e', 'E'])?;
             let exponent: i64 = digits.parse().ok()?;
-            Some((10, exponent.clamp(-1000, 1000) as i32, Format::Exponent))
+            Some((10, exponent.clamp(i32::MIN.into(), i32::MAX.into()) as i32, Format::Exponent))
         }
     }
 }
@@ -221,7 +251,7 @@ fn decimal_nano(whole: &str, fraction: &str, exponent: i32) -> i128 {
         nano = nano.saturating_mul(10).min(NANO_MAX);
         count += 1;
     }
-    nano + i128::from(rest)
+    (nano + i128::from(rest)).min(NANO_MAX)
 }
 
 /// `whole.fraction × 2^exponent` in billionths, rounded up, saturating.
@@ -412,5 +442,25 @@ mod tests {
         let memory = Quantity::parse("1Gi").unwrap();
         assert_eq!(memory.minus(Quantity::parse("512Mi").unwrap()).to_string(), "512Mi");
         assert!(Quantity::parse("1Gi").unwrap() > Quantity::parse("1G").unwrap());
+    }
+
+    #[test]
+    fn huge_amounts_keep_their_text_and_stay_huge() {
+        for (given, written) in [
+            ("1e30", "1e30"),
+            ("1e31", "10e30"),
+            ("0.25e40", "2500e36"),
+            ("1.5e2147483647", "1.5e2147483647"),
+            ("1e9223372036854775807", "10e2147483646"),
+            ("100Ei", "9223372036854775807"),
+        ] {
+            assert_eq!(Quantity::canonical(given).unwrap(), written, "{given}");
+            let amount = Quantity::parse(written).unwrap();
+            assert_eq!((amount.units(), amount.milli()), (i64::MAX, i64::MAX), "{given}");
+            assert_eq!(amount.rounded_to_milli(), amount, "{given}");
+            let debt = (0..100_000).fold(Quantity::ZERO, |sum, _| sum.minus(amount));
+            assert_eq!(Quantity::ZERO.minus(debt).units(), i64::MAX, "{given}");
+        }
+        assert_eq!(Quantity::canonical("1e-2147483648").unwrap(), "1e-9");
     }
 }

@@ -146,6 +146,12 @@ fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
                 list.push(json!({"$patch": "delete", "ip": gone.ip}));
             }
         }
+        for gone in before.host_ips.iter().flatten() {
+            let kept = after.host_ips.iter().flatten().any(|it| it.ip == gone.ip);
+            if let (false, Some(list)) = (kept, status["hostIPs"].as_array_mut()) {
+                list.push(json!({"$patch": "delete", "ip": gone.ip}));
+            }
+        }
         for (key, was, is) in [
             ("reason", before.reason.is_some(), after.reason.is_some()),
             ("message", before.message.is_some(), after.message.is_some()),

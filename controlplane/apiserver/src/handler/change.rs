@@ -225,6 +225,7 @@ impl Handlers {
         create::deduplicate_owners(call, new);
         check_version(call, stored, new)?;
         objectmeta::keep_generation(new, old);
+        call.kind.drop_disabled_fields(new, old);
         let strategy = call.kind.rules();
         match change.rules {
             Rules::Object => strategy.prepare_update(new, old),
@@ -245,8 +246,8 @@ impl Handlers {
             objectmeta::validate_update(new, old)
         };
         errors.extend(match change.rules {
-            Rules::Status => strategy.validate_status_update(new, old),
-            Rules::Object => strategy.validate_update(new, old),
+            Rules::Status => call.kind.status_update_errors(new, old),
+            Rules::Object => call.kind.update_errors(new, old),
             Rules::Approval => certificatesigningrequest::validate_approval(new, old),
             Rules::Ephemeral => pod::validate_ephemeral(new, old),
             Rules::Resize => pod::validate_resize(new, old),

@@ -81,6 +81,7 @@ impl Handlers {
                 let name = generated_name(meta(&object, "generateName"));
                 objectmeta::set(&mut object, "name", name.into());
             }
+            call.kind.drop_disabled_fields(&mut object, &Value::Null);
             call.kind.rules().prepare_create(&mut object);
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
             call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));

@@ -13,6 +13,9 @@ use super::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason, go_quoted};
 use crate::kinds::check::{too_long, too_many};
 
+/// 2^53: from here on a floating point number does not tell one integer from the next.
+const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
 /// What is wrong with a value that stands at `place`, empty for a whole object.
 pub(crate) fn check(
     schema: &Schema,
@@ -348,7 +351,10 @@ fn takes(wanted: Type, value: &Value) -> bool {
         | (Type::Boolean, Value::Bool(_))
         | (Type::Number, Value::Number(_)) => true,
         (Type::Integer, Value::Number(number)) => {
-            !number.is_f64() || number.as_f64().is_some_and(|float| float.fract() == 0.0)
+            !number.is_f64()
+                || number
+                    .as_f64()
+                    .is_some_and(|float| float.fract() == 0.0 && float.abs() < EXACT_MAX)
         }
         _ => false,
     }

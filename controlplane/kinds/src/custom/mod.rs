@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use crate::field::{FieldError, Reason};
 use crate::kind::Strategy;
-use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if, same};
+use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
 use crate::kinds::show;
 use crate::objectmeta;
 use conversion::Conversion;
@@ -214,7 +214,7 @@ impl Strategy for Custom {
             content.drop_field("metadata");
             content
         };
-        bump_generation_if(!same(&content(object), &content(old)), object, old);
+        bump_generation_if(content(object) != content(old), object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {

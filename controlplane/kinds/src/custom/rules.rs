@@ -152,6 +152,13 @@ impl Rules {
         Self::part(schema, &Arc::new(Shape::of_schema(schema, true, "selfType")))
     }
 
+    /// The same for a schema below the root.
+    pub(crate) fn of_part(schema: &Schema) -> Option<Self> {
+        let shape =
+            schema.has_rules().then(|| Shape::of_schema(schema, schema.embedded, "selfType"))?;
+        Self::part(schema, &Arc::new(shape))
+    }
+
     fn part(schema: &Schema, shape: &Arc<Shape>) -> Option<Self> {
         // What expressions cannot see has no rules.
         shape.type_of()?;

@@ -110,6 +110,10 @@ impl Strategy for ApiService {
         };
         vec![show::name(object), place.into(), available.into(), show::age(object, now)]
     }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
+    }
 }
 
 /// The condition that says whether the server can be reached.

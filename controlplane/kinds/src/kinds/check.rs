@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde_json::Value;
 
+use super::equality::changed;
 use super::look::{Look, same};
 use crate::field::{FieldError, Reason};
 use crate::name as text;
@@ -36,11 +37,6 @@ pub(crate) fn subdomain_name(name: &str, prefix: bool) -> Vec<String> {
 /// A name that must be a DNS label.
 pub(crate) fn label_name(name: &str, prefix: bool) -> Vec<String> {
     text::name_is_label(name, prefix)
-}
-
-/// A name that must be a DNS label starting with a letter.
-pub(crate) fn dns1035_name(name: &str, prefix: bool) -> Vec<String> {
-    text::name_is_dns1035_label(name, prefix)
 }
 
 /// A name that only has to fit into a path.
@@ -76,15 +72,6 @@ pub(crate) fn finalizer_name(path: &str, value: &str) -> Vec<FieldError> {
         errors.push(invalid(path, value, detail));
     }
     errors
-}
-
-/// The name of a leader election strategy.
-pub(crate) fn strategy_name(path: &str, value: &str) -> Vec<FieldError> {
-    match value.split_once('/') {
-        None if value == "OldestEmulationVersion" => Vec::new(),
-        None => vec![FieldError::not_supported(path, &value.into(), &["OldestEmulationVersion"])],
-        Some(_) => qualified_name(path, value),
-    }
 }
 
 /// A count or a percentage that is not negative.
@@ -151,6 +138,25 @@ pub(crate) fn immutable(path: &str, new: &Value, old: &Value) -> Vec<FieldError>
         return Vec::new();
     }
     vec![FieldError::invalid(path, new, IMMUTABLE)]
+}
+
+/// The same for the structure at a dotted path of an object.
+pub(crate) fn unchanged(path: &str, object: &Value, old: &Value) -> Vec<FieldError> {
+    if !changed(object, old, path) {
+        return Vec::new();
+    }
+    vec![FieldError::invalid(path, path.split('.').fold(object, Look::get_or_null), IMMUTABLE)]
+}
+
+/// The text fields of `owner` that are empty, as errors.
+pub(crate) fn required(path: &str, owner: &Value, fields: &[&str]) -> Vec<FieldError> {
+    let missing = fields.iter().filter(|field| owner.text(field).is_empty());
+    missing.map(|field| FieldError::required(format!("{path}.{field}"), "")).collect()
+}
+
+/// An `Invalid value` that does not show the value.
+pub(crate) fn invalid_unshown(path: impl Into<String>, detail: &str) -> FieldError {
+    FieldError::with(Reason::Invalid, path, "Invalid value", detail)
 }
 
 // === labels and selectors ===
@@ -328,6 +334,12 @@ fn is_link_local_multicast(address: IpAddr) -> bool {
         IpAddr::V4(address) => address.octets().starts_with(&[224, 0, 0]),
         IpAddr::V6(address) => address.segments().first().is_some_and(|one| one & 0xff0f == 0xff02),
     }
+}
+
+/// Whether a list of addresses or networks has at most one of each family.
+pub(crate) fn one_of_each_family(all: &[&str]) -> bool {
+    let sixes = all.iter().filter(|one| one.contains(':')).count();
+    sixes <= 1 && all.len() - sixes <= 1
 }
 
 /// Whether a text is an IPv4 address.

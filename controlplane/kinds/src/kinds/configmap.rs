@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
+use super::equality::changed;
 use super::look::Look;
 use super::show;
 use crate::field::FieldError;
@@ -73,7 +74,7 @@ pub(crate) fn frozen(object: &Value, old: &Value, fields: &[&str]) -> Vec<FieldE
         errors.push(FieldError::forbidden("immutable", detail));
     }
     for field in fields {
-        if !super::look::same(object.get_or_null(field), old.get_or_null(field)) {
+        if changed(object, old, field) {
             errors.push(FieldError::forbidden(*field, detail));
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::cron;
 use super::job;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::defaults;
 use super::show;
 use crate::field::FieldError;
@@ -39,8 +39,7 @@ impl Strategy for CronJob {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -83,7 +82,13 @@ impl Strategy for CronJob {
     }
 }
 
-/// Whether a text may name a time zone; the controller knows which there are.
+/// Whether the machine knows the zone, in just this spelling. One without a database takes any.
+fn is_known_zone(name: &str) -> bool {
+    let zones = jiff::tz::db();
+    zones.is_definitively_empty()
+        || zones.get(name).is_ok_and(|zone| zone.iana_name() == Some(name))
+}
+
 fn time_zone(path: &str, name: &str) -> Option<FieldError> {
     let is_part = |part: &str| {
         let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b".-_+".contains(&letter);
@@ -99,6 +104,8 @@ fn time_zone(path: &str, name: &str) -> Option<FieldError> {
     } else if name.eq_ignore_ascii_case("local") {
         "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
             .to_owned()
+    } else if !is_known_zone(name) {
+        format!("unknown time zone {name}")
     } else {
         return None;
     };
@@ -130,6 +137,18 @@ fn rules(object: &Value) -> Vec<FieldError> {
     errors.extend(super::pod::check::required_word("spec.concurrencyPolicy", policy, &policies));
     let jobs = spec.get_or_null("jobTemplate").get_or_null("spec");
     errors.extend(job::job_spec(jobs, "spec.jobTemplate.spec"));
+    if jobs.has("selector") {
+        let detail = "`selector` will be auto-generated";
+        errors.push(FieldError::invalid(
+            "spec.jobTemplate.spec.selector",
+            &jobs["selector"],
+            detail,
+        ));
+    }
+    if jobs.flag("manualSelector") {
+        let path = "spec.jobTemplate.spec.manualSelector";
+        errors.push(FieldError::not_supported(path, &true.into(), &["nil", "false"]));
+    }
     for field in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
         errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
     }

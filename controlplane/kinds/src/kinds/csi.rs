@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_for, same};
 use super::pod::resources::amount;
 use super::pod::volume_check::driver_name;
 use super::show;
@@ -35,8 +35,7 @@ impl Strategy for CsiDriver {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

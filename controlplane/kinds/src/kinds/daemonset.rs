@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::deployment::{amount, percent};
+use super::equality::changed;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
@@ -48,11 +49,9 @@ impl Strategy for DaemonSet {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let spec = |one: &Value| one.get_or_null("spec").clone();
-        let (new, before) = (spec(object), spec(old));
-        bump_generation_if(!same(&new, &before), object, old);
-        let changed = !same(new.get_or_null("template"), before.get_or_null("template"));
-        let generation = template_generation(old) + i64::from(changed);
+        bump_generation_for("spec", object, old);
+        let generation =
+            template_generation(old) + i64::from(changed(object, old, "spec.template"));
         set_template_generation(object, generation);
     }
 

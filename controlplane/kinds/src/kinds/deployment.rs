@@ -7,8 +7,9 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::changed;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_if};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
@@ -42,10 +43,9 @@ impl Strategy for Deployment {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let notes = |one: &Value| one.get_or_null("metadata").get_or_null("annotations").clone();
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"))
-            || !same(&notes(object), &notes(old));
-        bump_generation_if(changed, object, old);
+        let is_changed =
+            ["spec", "metadata.annotations"].iter().any(|path| changed(object, old, path));
+        bump_generation_if(is_changed, object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {

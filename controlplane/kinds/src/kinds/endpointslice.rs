@@ -7,7 +7,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
+use super::equality;
+use super::look::{EditFields, Look, Repeats, bump_generation_if};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -35,7 +36,7 @@ impl Strategy for EndpointSlice {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         let fields = ["addressType", "endpoints", "ports"];
-        let changed = fields.iter().any(|one| !same(object.get_or_null(one), old.get_or_null(one)));
+        let changed = fields.iter().any(|field| equality::changed(object, old, field));
         bump_generation_if(changed, object, old);
     }
 

@@ -104,6 +104,10 @@ impl Strategy for CoreEvent {
     fn may_create_on_update(&self) -> bool {
         true
     }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
+    }
 }
 
 impl Strategy for NewEvent {
@@ -119,6 +123,9 @@ impl Strategy for NewEvent {
         let mut core = object.clone();
         to_core(&mut core);
         let mut errors = legacy(&core, "reportingController");
+        if core.has("series") {
+            errors.extend(series(&core["series"]));
+        }
         if !core.has("eventTime") {
             errors.push(FieldError::required("eventTime", ""));
         }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -24,8 +24,7 @@ impl Strategy for Ingress {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -68,6 +67,21 @@ impl Strategy for Ingress {
         self.validate_create(object)
     }
 
+    fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        for (index, one) in object["status"]["loadBalancer"].list("ingress").iter().enumerate() {
+            let path = format!("status.loadBalancer.ingress[{index}]");
+            if let Some(ip) = one["ip"].as_str() {
+                errors.extend(check::ip(&format!("{path}.ip"), ip));
+            }
+            if let Some(host) = one["hostname"].as_str() {
+                errors.extend(check::dns_subdomain(&format!("{path}.hostname"), host));
+                errors.extend(not_an_ip(&format!("{path}.hostname"), host));
+            }
+        }
+        errors
+    }
+
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let spec = object.get_or_null("spec");
         let hosts: Vec<String> = spec
@@ -94,10 +108,29 @@ impl Strategy for Ingress {
     }
 }
 
-fn host_name(path: &str, host: &str) -> Vec<FieldError> {
-    if host.parse::<std::net::IpAddr>().is_ok() {
-        return vec![check::invalid(path, host, "must be a DNS name, not an IP address")];
+fn not_an_ip(path: &str, host: &str) -> Option<FieldError> {
+    let is_ip = host.parse::<std::net::IpAddr>().is_ok();
+    is_ip.then(|| check::invalid(path, host, "must be a DNS name, not an IP address"))
+}
+
+/// A reference to an object of any kind: a backend, or the parameters of a class.
+pub(super) fn typed_reference(reference: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = check::required(path, reference, &["kind", "name"]);
+    if let Some(group) = reference["apiGroup"].as_str() {
+        errors.extend(check::dns_subdomain(&format!("{path}.apiGroup"), group));
     }
+    for field in ["kind", "name"] {
+        let value = reference.text(field);
+        errors.extend(check::texts(
+            &format!("{path}.{field}"),
+            value,
+            check::path_segment_name(value, false),
+        ));
+    }
+    errors
+}
+
+fn host_name(path: &str, host: &str) -> Vec<FieldError> {
     if host.contains('*') {
         return check::texts(path, host, crate::name::wildcard_dns1123_subdomain(host));
     }
@@ -107,7 +140,9 @@ fn host_name(path: &str, host: &str) -> Vec<FieldError> {
 fn one_rule(rule: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if !rule.text("host").is_empty() {
-        errors.extend(host_name(&format!("{path}.host"), rule.text("host")));
+        let (path, host) = (format!("{path}.host"), rule.text("host"));
+        errors.extend(not_an_ip(&path, host));
+        errors.extend(host_name(&path, host));
     }
     if !rule.has("http") {
         return errors;
@@ -172,7 +207,7 @@ fn backend(one: &Value, path: &str) -> Vec<FieldError> {
         return vec![check::invalid(path, "", detail)];
     }
     if resource {
-        return Vec::new();
+        return typed_reference(&one["resource"], &format!("{path}.resource"));
     }
     if !service {
         let detail = "must set one of resource or service";
@@ -183,7 +218,7 @@ fn backend(one: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.service.name");
     match service.text("name") {
         "" => errors.push(FieldError::required(at, "")),
-        name => errors.extend(check::texts(&at, name, crate::name::dns1035_label(name))),
+        name => errors.extend(check::dns_label(&at, name)),
     }
     let port = service.get_or_null("port");
     let at = format!("{path}.service.port");

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -19,13 +19,18 @@ const CONTROLLER_BYTES_MAX: usize = 250;
 pub struct IngressClass;
 
 impl Strategy for IngressClass {
+    fn default(&self, object: &mut Value) {
+        if let Some(parameters) = object.child("spec").child_if("parameters") {
+            parameters.default_to("scope", "Cluster");
+        }
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         object.child("metadata").put("generation", 1);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -45,6 +50,7 @@ impl Strategy for IngressClass {
                 errors.push(check::invalid(path, controller, detail));
             }
         }
+        errors.extend(object["spec"].get("parameters").into_iter().flat_map(parameters));
         errors
     }
 
@@ -75,4 +81,21 @@ impl Strategy for IngressClass {
             show::age(object, now),
         ]
     }
+}
+
+fn parameters(parameters: &Value) -> Vec<FieldError> {
+    let mut errors = super::ingress::typed_reference(parameters, "spec.parameters");
+    let (scope, at) = (parameters.text("scope"), "spec.parameters.namespace");
+    errors.extend(check::one_of("spec.parameters.scope", scope, &["Cluster", "Namespace"]));
+    match (scope, parameters["namespace"].as_str()) {
+        ("Namespace", Some(namespace)) => errors.extend(check::dns_label(at, namespace)),
+        ("Namespace", None) => {
+            errors.push(FieldError::required(at, "`parameters.scope` is set to 'Namespace'"));
+        }
+        ("Cluster", Some(_)) => {
+            errors.push(FieldError::forbidden(at, "`parameters.scope` is set to 'Cluster'"));
+        }
+        _ => {}
+    }
+    errors
 }

@@ -7,13 +7,24 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::same_at;
 use super::golang;
 use super::jobpolicy;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::jobstatus::{self, holds};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
+
+const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+/// The labels by which a Job knows its pods, each with the field of metadata that is its value.
+const GENERATED_LABELS: [(&str, &str); 4] = [
+    ("controller-uid", "uid"),
+    (UID_LABEL, "uid"),
+    ("job-name", "name"),
+    ("batch.kubernetes.io/job-name", "name"),
+];
 
 /// The rules of Jobs.
 #[derive(Debug)]
@@ -60,8 +71,7 @@ impl Strategy for Job {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -69,24 +79,17 @@ impl Strategy for Job {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let spec = object.get_or_null("spec");
-        let mut errors = job_spec(spec, "spec");
-        let selector = spec.get_or_null("selector");
-        if spec.has("selector") {
-            errors.extend(check::label_selector("spec.selector", selector));
-            let labels = spec["template"].get_or_null("metadata").get_or_null("labels");
-            if !check::selects(selector, labels) {
-                let detail = "`selector` does not match template `labels`";
-                errors.push(FieldError::invalid("spec.template.metadata.labels", labels, detail));
-            }
-        } else {
-            errors.push(FieldError::required("spec.selector", ""));
-        }
+        let mut errors = generated_selector(object);
+        errors.extend(whole_job(object));
         errors
     }
 
+    fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        jobstatus::validate(object, old)
+    }
+
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = job_spec(object.get_or_null("spec"), "spec");
+        let mut errors = whole_job(object);
         let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
         for field in [
             "selector",
@@ -109,9 +112,10 @@ impl Strategy for Job {
             errors.push(FieldError::invalid("spec.completions", both.0, detail));
         }
         let (new, was) = (spec.get_or_null("template"), before.get_or_null("template"));
-        let has_begun = old.get_or_null("status").has("startTime");
-        let was = if before.flag("suspend") && !has_begun { &placed_as(was, new) } else { was };
-        if !same(new, was) {
+        let is_stopped = !old["status"].has("startTime") || holds(old, "Suspended");
+        let is_open = before.flag("suspend") && is_stopped && old["status"].int("active") == 0;
+        let was = if is_open { &with_open_fields_of(was, new) } else { was };
+        if !same_at(old, "spec.template", new, was) {
             let mut inside = new.get_or_null("metadata").clone();
             let shown = golang::internal_pod_spec(new.get_or_null("spec"));
             if let Value::Null = inside {
@@ -165,8 +169,8 @@ impl Strategy for Job {
     }
 }
 
-/// A template with the other's say on where pods run: that may change until the first one does.
-fn placed_as(template: &Value, other: &Value) -> Value {
+/// A template with the other's placement and resources, which may change while the Job is suspended.
+fn with_open_fields_of(template: &Value, other: &Value) -> Value {
     let mut template = template.clone();
     for field in ["labels", "annotations"] {
         template.child("metadata").copy_field(field, other.get_or_null("metadata"));
@@ -175,18 +179,70 @@ fn placed_as(template: &Value, other: &Value) -> Value {
     for field in ["nodeSelector", "tolerations", "schedulingGates"] {
         pod.copy_field(field, other);
     }
-    let affinity = other.get_or_null("affinity");
-    if pod.has("affinity") || affinity.has("nodeAffinity") {
-        pod.child("affinity").copy_field("nodeAffinity", affinity);
+    pod::copy_node_affinity(pod, other);
+    for list in ["containers", "initContainers"] {
+        for (container, other) in pod.items_mut(list).iter_mut().zip(other.list(list)) {
+            container.copy_field("resources", other);
+        }
     }
     template
 }
 
+/// The spec with its selector, and the name.
+fn whole_job(object: &Value) -> Vec<FieldError> {
+    let spec = object.get_or_null("spec");
+    let mut errors = job_spec(spec, "spec");
+    let selector = spec.get_or_null("selector");
+    if spec.has("selector") {
+        errors.extend(check::label_selector("spec.selector", selector));
+    } else {
+        errors.push(FieldError::required("spec.selector", ""));
+    }
+    let labels = &spec["template"]["metadata"]["labels"];
+    if check::is_selector(selector) && !check::selects(selector, labels) {
+        let detail = "`selector` does not match template `labels`";
+        errors.push(FieldError::invalid("spec.template.metadata.labels", labels, detail));
+    }
+    if spec.text("completionMode") == "Indexed" && spec.int("completions") > 0 {
+        let name = object["metadata"].text("name");
+        let hostname = format!("{name}-{}", spec.int("completions") - 1);
+        if !crate::name::dns1123_label(&hostname).is_empty() {
+            let detail = format!("will not able to create pod with invalid DNS label: {hostname}");
+            errors.push(check::invalid("metadata.name", name, &detail));
+        }
+    }
+    errors
+}
+
+/// Without `manualSelector`, the labels and the selector must be the generated ones.
+fn generated_selector(object: &Value) -> Vec<FieldError> {
+    let spec = &object["spec"];
+    if spec.flag("manualSelector") || !object["metadata"].has("uid") {
+        return Vec::new();
+    }
+    let (labels, mut wanted) = (&spec["template"]["metadata"]["labels"], json!({}));
+    let mut errors = Vec::new();
+    for (key, field) in GENERATED_LABELS {
+        let value = object["metadata"].text(field);
+        if labels.text(key) != value {
+            let path = format!("spec.template.metadata.labels[{key}]");
+            errors.push(FieldError::invalid(path, labels, &format!("must be '{value}'")));
+        }
+        wanted.put(key, value);
+    }
+    let selector = &spec["selector"];
+    if check::is_selector(selector) && !check::selects(selector, &wanted) {
+        errors.push(FieldError::invalid(
+            "spec.selector",
+            selector,
+            "`selector` not auto-generated",
+        ));
+    }
+    errors
+}
+
 fn state(object: &Value) -> &'static str {
-    let conditions = object.get_or_null("status").list("conditions");
-    let holds = |kind: &str| {
-        conditions.iter().any(|one| one.text("type") == kind && one.text("status") == "True")
-    };
+    let holds = |condition: &str| holds(object, condition);
     let states = [
         ("Complete", "Complete"),
         ("Failed", "Failed"),
@@ -205,24 +261,14 @@ fn state(object: &Value) -> &'static str {
 
 /// The labels by which a job knows its pods, and the selector for them.
 fn generate_selector(object: &mut Value) {
-    let metadata = object.get_or_null("metadata");
-    let (uid, name) = (metadata.text("uid").to_owned(), metadata.text("name").to_owned());
-    let pairs = [
-        ("controller-uid", &uid),
-        ("batch.kubernetes.io/controller-uid", &uid),
-        ("job-name", &name),
-        ("batch.kubernetes.io/job-name", &name),
-    ];
-    let spec = object.child("spec");
-    let labels = spec.child("template").child("metadata").child("labels");
-    for (key, value) in pairs {
-        labels.default_to(key, value.as_str());
-    }
-    let selector = spec.child("selector").child("matchLabels");
-    selector.default_to("batch.kubernetes.io/controller-uid", uid.as_str());
-    let own = object.child("metadata").child("labels");
-    for (key, value) in pairs {
-        own.default_to(key, value.as_str());
+    for (key, field) in GENERATED_LABELS {
+        let value = object.get_or_null("metadata").text(field).to_owned();
+        let spec = object.child("spec");
+        spec.child("template").child("metadata").child("labels").default_to(key, value.as_str());
+        if key == UID_LABEL {
+            spec.child("selector").child("matchLabels").default_to(key, value.as_str());
+        }
+        object.child("metadata").child("labels").default_to(key, value);
     }
 }
 
@@ -273,4 +319,26 @@ pub(crate) fn job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
         other => errors.extend(check::one_of(&at, other, &["OnFailure", "Never"])),
     }
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resources_may_change_only_while_nothing_runs() {
+        for (suspend, active, refused) in [(true, 0, false), (true, 1, true), (false, 0, true)] {
+            let mut old = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j", "uid": "u"},
+                "spec": {"suspend": suspend, "template": {"spec": {"restartPolicy": "Never",
+                    "containers": [{"name": "c", "image": "i"}]}}}});
+            Job.default(&mut old);
+            Job.prepare_create(&mut old);
+            old["status"]["active"] = active.into();
+            let mut new = old.clone();
+            new["spec"]["template"]["spec"]["containers"][0]["resources"] =
+                json!({"requests": {"cpu": "1"}});
+            let errors = Job.validate_update(&new, &old);
+            assert_eq!(errors.len(), usize::from(refused), "{errors:?}");
+        }
+    }
 }

@@ -261,7 +261,7 @@ fn success_rule(rule: &Value, completions: i64, path: &str) -> Vec<FieldError> {
 }
 
 /// How many indexes a text such as `1,3-5` names.
-fn indexes(text: &str, completions: i64) -> Result<i64, String> {
+pub(super) fn indexes(text: &str, completions: i64) -> Result<i64, String> {
     let number = |text: &str| {
         let index: i64 = text
             .parse()

@@ -32,11 +32,18 @@ impl Strategy for Lease {
             "spec.leaseTransitions",
             spec.get_or_null("leaseTransitions"),
         ));
-        if spec.has("strategy") {
-            errors.extend(check::strategy_name("spec.strategy", spec.text("strategy")));
-        } else if !spec.text("preferredHolder").is_empty() {
-            let detail = "may only be specified if `strategy` is defined";
-            errors.push(FieldError::forbidden("spec.preferredHolder", detail));
+        match spec.get_or_null("strategy").as_str() {
+            Some(name) if name.contains('/') => {
+                errors.extend(check::qualified_name("spec.strategy", name));
+            }
+            Some(name) => {
+                errors.extend(check::one_of("spec.strategy", name, &["OldestEmulationVersion"]));
+            }
+            None if spec.text("preferredHolder").is_empty() => {}
+            None => {
+                let detail = "may only be specified if `strategy` is defined";
+                errors.push(FieldError::forbidden("spec.preferredHolder", detail));
+            }
         }
         errors
     }
@@ -56,6 +63,10 @@ impl Strategy for Lease {
 
     fn may_update_unconditionally(&self) -> bool {
         false
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
     }
 }
 

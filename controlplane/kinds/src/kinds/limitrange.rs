@@ -9,11 +9,14 @@ use serde_json::{Map, Value};
 
 use super::check;
 use super::look::{EditFields, Look, Repeats};
-use super::pod::resources::amount;
+use super::pod::resource_check::{container_resource, may_overcommit, resource_name};
+use super::pod::resources::{amount, round_lists};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 use crate::quantity::Quantity;
+
+const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
 /// The rules of LimitRanges.
 #[derive(Debug)]
@@ -22,6 +25,7 @@ pub struct LimitRange;
 impl Strategy for LimitRange {
     fn default(&self, object: &mut Value) {
         for limit in object.child("spec").items_mut("limits") {
+            round_lists(limit, &FIELDS);
             if limit.text("type") != "Container" {
                 continue;
             }
@@ -69,8 +73,9 @@ impl Strategy for LimitRange {
             if kind == "PersistentVolumeClaim" && !storage {
                 let detail =
                     "either minimum or maximum storage value is required, but neither was provided";
-                errors.push(FieldError::required(path.clone(), detail));
+                errors.push(FieldError::required(format!("{path}.limits"), detail));
             }
+            errors.extend(resource_names(limit, &path));
             errors.extend(order(limit, &path));
         }
         errors
@@ -102,9 +107,8 @@ fn limit_type(path: &str, kind: &str) -> Vec<FieldError> {
 
 /// The five figures of each resource must lie in order.
 fn order(limit: &Value, path: &str) -> Vec<FieldError> {
-    let fields = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     let names: std::collections::BTreeSet<&str> =
-        fields.iter().flat_map(|field| limit.entries(field)).map(|(name, _)| name).collect();
+        FIELDS.iter().flat_map(|field| limit.entries(field)).map(|(name, _)| name).collect();
     // Where the error stands and whose value it shows; what may not exceed what.
     type Rule =
         (&'static str, &'static str, (&'static str, &'static str), (&'static str, &'static str));
@@ -133,13 +137,45 @@ fn order(limit: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::invalid(format!("{path}.{at}[{name}]"), shown, &detail));
             }
         }
-        if let Some(ratio) =
-            of("maxLimitRequestRatio").filter(|ratio| *ratio < Quantity::from_milli(1000))
+        errors.extend(ratio(limit, name, path));
+        if let (Some(default), Some(request)) = (of("default"), of("defaultRequest"))
+            && default != request
+            && !may_overcommit(name)
         {
-            let path = format!("{path}.maxLimitRequestRatio[{name}]");
-            let shown = limit.get_or_null("maxLimitRequestRatio").get_or_null(name);
-            let detail = format!("ratio {ratio} is less than 1");
-            errors.push(FieldError::invalid(path, shown, &detail));
+            let detail = format!(
+                "default value {default} must equal to defaultRequest value {request} in {name}"
+            );
+            errors.push(FieldError::invalid(
+                format!("{path}.defaultRequest[{name}]"),
+                &limit["defaultRequest"][name],
+                &detail,
+            ));
+        }
+    }
+    errors
+}
+
+fn ratio(limit: &Value, name: &str, path: &str) -> Option<FieldError> {
+    let of = |field: &str| amount(&limit[field][name]);
+    let ratio = of("maxLimitRequestRatio")?;
+    let detail = if ratio < Quantity::from_milli(1000) {
+        format!("ratio {ratio} is less than 1")
+    } else {
+        let most = Some(of("max")?.as_float() / of("min")?.as_float())
+            .filter(|most| ratio.as_float() > *most)?;
+        format!("ratio {ratio} is greater than max/min = {most:.6}")
+    };
+    let shown = &limit["maxLimitRequestRatio"][name];
+    Some(FieldError::invalid(format!("{path}.maxLimitRequestRatio[{name}]"), shown, &detail))
+}
+
+fn resource_names(limit: &Value, path: &str) -> Vec<FieldError> {
+    let is_of_pods = matches!(limit.text("type"), "Pod" | "Container");
+    let rule = if is_of_pods { container_resource } else { resource_name };
+    let mut errors = Vec::new();
+    for field in FIELDS {
+        for (name, _) in limit.entries(field) {
+            errors.extend(rule(&format!("{path}.{field}[{name}]"), name));
         }
     }
     errors
@@ -166,7 +202,7 @@ mod tests {
                 "spec.limits[0].min[cpu]: Invalid value: \"2\": min value 2 is greater than max value 1",
                 "spec.limits[0].default[cpu]: Invalid value: \"2\": min value 2 is greater than default value 1",
                 "spec.limits[1].maxLimitRequestRatio[cpu]: Invalid value: \"500m\": ratio 500m is less than 1",
-                "spec.limits[2]: Required value: either minimum or maximum storage value is required, but neither was provided",
+                "spec.limits[2].limits: Required value: either minimum or maximum storage value is required, but neither was provided",
                 "spec.limits[3].type: Invalid value: \"Thing\": must be a standard limit type or fully qualified",
                 "spec.limits[4].type: Duplicate value: \"Pod\"",
             ]

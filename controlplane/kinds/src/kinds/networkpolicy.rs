@@ -3,11 +3,12 @@
 //! Owns: the rules of networking.k8s.io/v1 NetworkPolicy. Must not know: packets. A newcomer's
 //! trap: the policy types that are not given follow from which rules are.
 
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -40,8 +41,7 @@ impl Strategy for NetworkPolicy {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -120,23 +120,31 @@ fn peer(one: &Value, path: &str) -> Vec<FieldError> {
     }
     let selectors = one.has("podSelector") || one.has("namespaceSelector");
     if one.has("ipBlock") {
-        let block = one.get_or_null("ipBlock");
-        let at = format!("{path}.ipBlock");
-        if block.text("cidr").is_empty() {
-            errors.push(FieldError::required(format!("{at}.cidr"), ""));
-        } else {
-            errors.extend(check::cidr(&format!("{at}.cidr"), block.text("cidr")));
-        }
-        for (index, except) in block.list("except").iter().enumerate() {
-            let path = format!("{at}.except[{index}]");
-            errors.extend(check::cidr(&path, except.as_str().unwrap_or("")));
-        }
+        errors.extend(ip_block(&one["ipBlock"], &format!("{path}.ipBlock")));
         if selectors {
             let detail = "may not specify both ipBlock and another peer";
             errors.push(FieldError::forbidden(path, detail));
         }
     } else if !selectors {
         errors.push(FieldError::required(path, "must specify a peer"));
+    }
+    errors
+}
+
+fn ip_block(block: &Value, path: &str) -> Vec<FieldError> {
+    if block.text("cidr").is_empty() {
+        return check::required(path, block, &["cidr"]);
+    }
+    let mut errors = check::cidr(&format!("{path}.cidr"), block.text("cidr"));
+    let Ok(whole) = block.text("cidr").parse::<IpNet>() else { return errors };
+    for (index, except) in block.list("except").iter().filter_map(Value::as_str).enumerate() {
+        let path = format!("{path}.except[{index}]");
+        errors.extend(check::cidr(&path, except));
+        let is_outside =
+            |part: IpNet| !whole.contains(&part) || part.prefix_len() == whole.prefix_len();
+        if except.parse().is_ok_and(is_outside) {
+            errors.push(check::invalid(path, except, "must be a strict subset of `cidr`"));
+        }
     }
     errors
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::check;
 use super::look::{EditFields, Look, Repeats, same};
+use super::pod::resources::round_lists;
 use super::show::{self, NONE, UNKNOWN, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -25,6 +26,8 @@ impl Strategy for Node {
             let capacity = status["capacity"].clone();
             status.put("allocatable", capacity);
         }
+        round_lists(status, &["capacity", "allocatable"]);
+        align_pod_cidrs(object.child("spec"));
         for taint in object.child("spec").items_mut("taints") {
             if taint.get("timeAdded").is_some_and(Value::is_null) {
                 taint.drop_field("timeAdded");
@@ -51,6 +54,7 @@ impl Strategy for Node {
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let (spec, old_spec) = (object.get_or_null("spec"), old.get_or_null("spec"));
         let mut errors = addresses(object);
+        errors.extend(pod_cidrs(spec));
         let cidrs = (spec.list("podCIDRs"), old_spec.list("podCIDRs"));
         if !cidrs.1.is_empty() && cidrs.0 != cidrs.1 {
             errors.push(FieldError::forbidden(
@@ -119,6 +123,16 @@ impl Strategy for Node {
     }
 }
 
+/// `podCIDR` is the first of `podCIDRs`, and decides if they differ.
+fn align_pod_cidrs(spec: &mut Value) {
+    let first = spec.list("podCIDRs").first().cloned().filter(|first| first != "");
+    match (spec.get("podCIDR").cloned(), first) {
+        (Some(one), first) if first.as_ref() != Some(&one) => spec.put("podCIDRs", vec![one]),
+        (None, Some(first)) => spec.put("podCIDR", first),
+        _ => {}
+    }
+}
+
 fn state(object: &Value) -> String {
     let conditions = object.get_or_null("status").list("conditions");
     let ready = conditions.iter().rfind(|one| one.text("type") == "Ready");
@@ -182,8 +196,7 @@ fn pod_cidrs(spec: &Value) -> Vec<FieldError> {
     for (index, value) in all.iter().enumerate() {
         errors.extend(check::cidr(&format!("spec.podCIDRs[{index}]"), value));
     }
-    let families = all.iter().filter(|one| one.contains(':')).count();
-    if all.len() > 2 || (all.len() == 2 && families != 1) {
+    if !check::one_of_each_family(&all) {
         let shown = Value::from(all.clone());
         let detail = "may specify no more than one CIDR for each IP family";
         errors.push(FieldError::invalid("spec.podCIDRs", &shown, detail));
@@ -198,7 +211,8 @@ fn taints(spec: &Value) -> Vec<FieldError> {
     let repeats =
         Repeats::of(all, |one| (one.text("key").to_owned(), one.text("effect").to_owned()));
     for (index, taint) in all.iter().enumerate() {
-        let path = format!("spec.taints[{index}]");
+        // Kubernetes has them under this path.
+        let path = format!("metadata.taints[{index}]");
         errors.extend(check::qualified_name(&format!("{path}.key"), taint.text("key")));
         let value = taint.text("value");
         errors.extend(check::texts(
@@ -267,9 +281,9 @@ mod tests {
         assert_eq!(
             got,
             [
-                "spec.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints must be unique by key and effect pair",
-                "spec.taints[2].effect: Unsupported value: \"Never\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\"",
-                "spec.taints[3].effect: Required value",
+                "metadata.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints must be unique by key and effect pair",
+                "metadata.taints[2].effect: Unsupported value: \"Never\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\"",
+                "metadata.taints[3].effect: Required value",
             ]
         );
     }

@@ -7,9 +7,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
+use super::equality::same_at;
 use super::golang;
-use super::look::{EditFields, Look, same};
-use super::pod::resources::amount;
+use super::look::{EditFields, Look};
+use super::pod::resources::{amount, round_lists, round_up};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -33,8 +34,9 @@ pub struct PersistentVolumeClaim;
 
 impl Strategy for PersistentVolumeClaim {
     fn default(&self, object: &mut Value) {
-        object.child("spec").default_to("volumeMode", "Filesystem");
+        default_claim_spec(object.child("spec"));
         object.child("status").default_text("phase", "Pending");
+        round_lists(object.child("status"), &["capacity", "allocatedResources"]);
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -106,6 +108,14 @@ impl Strategy for PersistentVolumeClaim {
             show::age(object, now),
             show::or(spec.text("volumeMode"), "<unset>").into(),
         ]
+    }
+}
+
+/// The defaults of a claim's spec, also in a template.
+pub(crate) fn default_claim_spec(spec: &mut Value) {
+    spec.default_to("volumeMode", "Filesystem");
+    if let Some(resources) = spec.child_if("resources") {
+        round_up(resources);
     }
 }
 
@@ -272,7 +282,7 @@ fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
         }
         new.copy_field("volumeAttributesClassName", &before);
     }
-    if !same(&new, &before) {
+    if !same_at(old, "spec", &new, &before) {
         let shown = |spec: &Value| golang::pretty("PersistentVolumeClaimSpec", spec);
         let diff = golang::unified(&shown(&before), &shown(&new));
         errors.push(FieldError::forbidden("spec", &format!("{FIXED}\n{diff}")));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::check;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use super::template;
 use crate::field::FieldError;
@@ -28,8 +28,7 @@ impl Strategy for PodDisruptionBudget {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -69,7 +68,13 @@ impl Strategy for PodDisruptionBudget {
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
         let counts = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
-        template::counts(object.get_or_null("status"), &counts)
+        let mut errors = super::conditions::validate(&object["status"], "status");
+        errors.extend(template::counts(&object["status"], &counts));
+        errors
+    }
+
+    fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
+        check::path_segment_name(name, prefix)
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -86,5 +91,9 @@ impl Strategy for PodDisruptionBudget {
             status.int("disruptionsAllowed").into(),
             show::age(object, now),
         ]
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
     }
 }

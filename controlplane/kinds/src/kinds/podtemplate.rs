@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
 use crate::field::FieldError;
@@ -26,8 +26,7 @@ impl Strategy for PodTemplate {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        let changed = !same(object.get_or_null("template"), old.get_or_null("template"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("template", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

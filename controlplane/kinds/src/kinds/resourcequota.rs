@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::pod::resource_check;
+use super::pod::resources::round_lists;
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -20,6 +21,11 @@ use crate::kind::Strategy;
 pub struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
+    fn default(&self, object: &mut Value) {
+        round_lists(object.child("spec"), &["hard"]);
+        round_lists(object.child("status"), &["hard", "used"]);
+    }
+
     fn prepare_create(&self, object: &mut Value) {
         object.put("status", json!({}));
     }

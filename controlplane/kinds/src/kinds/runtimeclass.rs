@@ -41,10 +41,16 @@ impl Strategy for RuntimeClass {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::immutable("handler", object.get_or_null("handler"), old.get_or_null("handler"))
+        let mut errors = self.validate_create(object);
+        errors.extend(check::immutable("handler", &object["handler"], &old["handler"]));
+        errors
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![show::name(object), object.text("handler").into(), show::age(object, now)]
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
     }
 }

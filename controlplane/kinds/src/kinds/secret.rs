@@ -31,6 +31,12 @@ impl Strategy for Secret {
             object.child("data").put(&key, value);
         }
         object.drop_field("stringData");
+        let data = object.get_mut("data").and_then(Value::as_object_mut);
+        for value in
+            data.into_iter().flat_map(|data| data.values_mut()).filter(|value| value.is_null())
+        {
+            *value = "".into();
+        }
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {

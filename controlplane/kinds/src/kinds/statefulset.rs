@@ -9,9 +9,11 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::check;
+use super::deployment;
+use super::equality::same_at;
 use super::golang;
-use super::look::{EditFields, Look, bump_generation_if, same};
-use super::persistentvolumeclaim::claim_spec;
+use super::look::{EditFields, Look, bump_generation_for};
+use super::persistentvolumeclaim::{claim_spec, default_claim_spec};
 use super::pod::{defaults, warning};
 use super::show;
 use super::template::{self, Owner};
@@ -52,7 +54,7 @@ impl Strategy for StatefulSet {
         for claim in spec.items_mut("volumeClaimTemplates") {
             claim.put("apiVersion", "v1");
             claim.put("kind", "PersistentVolumeClaim");
-            claim.child("spec").default_to("volumeMode", "Filesystem");
+            default_claim_spec(claim.child("spec"));
             claim.child("status").default_text("phase", "Pending");
         }
     }
@@ -65,8 +67,7 @@ impl Strategy for StatefulSet {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -98,7 +99,7 @@ impl Strategy for StatefulSet {
             }
             spec
         };
-        if !same(&closed(object), &closed(old)) {
+        if !same_at(old, "spec", &closed(object), &closed(old)) {
             errors.push(FieldError::forbidden(
                 "spec",
                 "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
@@ -156,8 +157,7 @@ fn all_but_claims(object: &Value) -> Vec<FieldError> {
     let start = spec.get_or_null("ordinals").get_or_null("start");
     errors.extend(check::not_negative("spec.ordinals.start", start));
     errors.extend(template::selector_and_template(&with_volumes(spec), Owner::Stateful));
-    let limit = spec.get_or_null("revisionHistoryLimit");
-    errors.extend(check::not_negative("spec.revisionHistoryLimit", limit));
+
     errors
 }
 
@@ -208,6 +208,7 @@ fn policies(spec: &Value) -> Vec<FieldError> {
             let partition = strategy.get_or_null("rollingUpdate").get_or_null("partition");
             let path = format!("{path}.rollingUpdate.partition");
             errors.extend(check::not_negative(&path, partition));
+            errors.extend(max_unavailable(&strategy["rollingUpdate"]["maxUnavailable"]));
         }
         _ => {
             let shown = golang::compact("StatefulSetUpdateStrategy", strategy);
@@ -219,6 +220,19 @@ fn policies(spec: &Value) -> Vec<FieldError> {
     for field in ["whenDeleted", "whenScaled"] {
         let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
         errors.extend(check::one_of(&path, claims.text(field), &["Delete", "Retain"]));
+    }
+    errors
+}
+
+// Differs from Kubernetes: which drops the field unless its gate is turned on.
+fn max_unavailable(value: &Value) -> Vec<FieldError> {
+    let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
+    let mut errors = check::count_or_percent(path, value);
+    if errors.is_empty() && !value.is_null() && deployment::amount(value) == 0 {
+        errors.push(FieldError::invalid(path, value, "cannot be 0"));
+    }
+    if deployment::percent(value).is_some_and(|percent| percent > 100) {
+        errors.push(FieldError::invalid(path, value, "must not be greater than 100%"));
     }
     errors
 }

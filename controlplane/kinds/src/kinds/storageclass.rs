@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
+use super::equality::changed;
 use super::look::{EditFields, Look, Repeats};
 use super::show;
 use crate::field::FieldError;
@@ -29,7 +30,9 @@ impl Strategy for StorageClass {
         let mut errors = provisioner(object.text("provisioner"), "provisioner");
         errors.extend(parameters(object));
         let policy = object.text("reclaimPolicy");
-        errors.extend(check::one_of("reclaimPolicy", policy, &["Delete", "Retain"]));
+        if !policy.is_empty() {
+            errors.extend(check::one_of("reclaimPolicy", policy, &["Delete", "Retain"]));
+        }
         let modes = ["Immediate", "WaitForFirstConsumer"];
         errors.extend(check::one_of("volumeBindingMode", object.text("volumeBindingMode"), &modes));
         errors.extend(topologies(object.list("allowedTopologies")));
@@ -37,12 +40,17 @@ impl Strategy for StorageClass {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"]
-            .iter()
-            .flat_map(|field| {
-                check::immutable(field, object.get_or_null(field), old.get_or_null(field))
-            })
-            .collect()
+        let mut errors = self.validate_create(object);
+        for field in ["parameters", "provisioner", "reclaimPolicy"] {
+            if changed(object, old, field) {
+                errors.push(FieldError::forbidden(
+                    field,
+                    &format!("updates to {field} are forbidden."),
+                ));
+            }
+        }
+        errors.extend(check::unchanged("volumeBindingMode", object, old));
+        errors
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

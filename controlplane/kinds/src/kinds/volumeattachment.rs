@@ -52,8 +52,7 @@ impl Strategy for VolumeAttachment {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
-        let (new, old) = (object.get_or_null("spec"), old.get_or_null("spec"));
-        errors.extend(check::immutable("spec", new, old));
+        errors.extend(check::unchanged("spec", object, old));
         errors
     }
 

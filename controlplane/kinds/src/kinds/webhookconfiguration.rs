@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::admission_expression::match_conditions;
-use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_for};
 use super::{admission_rule, check, client_config, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -57,8 +57,7 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        let changed = !same(object.get_or_null("webhooks"), old.get_or_null("webhooks"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("webhooks", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -88,6 +87,10 @@ impl Strategy for WebhookConfiguration {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![show::name(object), object.list("webhooks").len().into(), show::age(object, now)]
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
     }
 }
 

@@ -300,10 +300,8 @@ impl Parser<'_> {
                 byte => return Err(unexpected(byte, "in string literal")),
             }
         }
-        Ok(match String::from_utf8(out) {
-            Ok(text) => text,
-            Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
-        })
+        // Differs from Kubernetes: which stores U+FFFD in place of such bytes.
+        String::from_utf8(out).map_err(|_| "invalid UTF-8 in string literal".into())
     }
 
     fn escape(&mut self) -> Result<char, String> {

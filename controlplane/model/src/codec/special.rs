@@ -6,12 +6,16 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use serde_json::Value;
 
 use super::json::Node;
 use crate::quantity::Quantity;
 use crate::schema::{self, Type};
+
+// Differs from Kubernetes: which stores other years too, and then writes lists that no client can read.
+/// The years 0 to 9999 in Unix seconds: all that RFC 3339 can write.
+const YEARS: std::ops::RangeInclusive<i64> = -62_167_219_200..=253_402_300_799;
+const OUTSIDE_YEARS: &str = "year outside of range [0,9999]";
 
 /// Why a value ends the decoding.
 #[derive(Debug, PartialEq, Eq)]
@@ -166,6 +170,9 @@ pub fn parse_time(text: &str, precision: Precision) -> Result<Timestamp, String>
         });
     }
     let time: Timestamp = text.parse().map_err(|_| out_of_range(text))?;
+    if !YEARS.contains(&time.as_second()) {
+        return Err(format!("parsing time {text:?}: {OUTSIDE_YEARS}"));
+    }
     let unit = if precision == Precision::Seconds { 1_000_000_000 } else { 1_000 };
     let nanos = time.as_nanosecond();
     Timestamp::from_nanosecond(nanos - nanos.rem_euclid(unit)).map_err(|_| out_of_range(text))
@@ -188,10 +195,13 @@ fn out_of_range(text: &str) -> String {
     format!("parsing time {text:?}: {part} out of range")
 }
 
-/// A time of seconds and nanoseconds, as protobuf has it; out of range ones become the zero time.
-pub fn time_of_parts(seconds: i64, nanos: i32) -> Timestamp {
-    let zero = || jiff::civil::date(1, 1, 1).to_zoned(TimeZone::UTC).map(|one| one.timestamp());
-    Timestamp::new(seconds, nanos).or_else(|_| zero()).unwrap_or(Timestamp::UNIX_EPOCH)
+/// A time of seconds and nanoseconds, as protobuf has it.
+pub fn time_of_parts(seconds: i64, nanos: i32) -> Result<Timestamp, String> {
+    if !YEARS.contains(&seconds) {
+        return Err(format!("time of {seconds} seconds: {OUTSIDE_YEARS}"));
+    }
+    // A `Timestamp` ends a day before the year 9999 does.
+    Ok(Timestamp::new(seconds, nanos).unwrap_or(Timestamp::MAX))
 }
 
 #[cfg(test)]
@@ -237,5 +247,19 @@ mod tests {
         assert_eq!(bytes("eA==").unwrap(), "eA==");
         assert_eq!(bytes("eA\n==").unwrap(), "eA==");
         assert_eq!(bytes("e!==").unwrap_err(), "illegal base64 data at input byte 1");
+    }
+
+    #[test]
+    fn years_that_clients_cannot_read_are_refused() {
+        assert!(parse_time("0000-01-01T00:00:00Z", Precision::Seconds).is_ok());
+        for text in ["0000-01-01T00:00:00+01:00", "9999-12-31T23:59:59-01:00"] {
+            assert!(parse_time(text, Precision::Seconds).is_err(), "{text}");
+        }
+        let written =
+            |seconds| time_of_parts(seconds, 0).map(|at| time_value(at, Precision::Seconds));
+        assert_eq!(written(*YEARS.start()).unwrap(), "0000-01-01T00:00:00Z");
+        for seconds in [i64::MIN, YEARS.start() - 1, YEARS.end() + 1, i64::MAX] {
+            assert!(written(seconds).is_err(), "{seconds}");
+        }
     }
 }

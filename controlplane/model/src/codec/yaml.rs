@@ -4,8 +4,11 @@
 //! know: types. A newcomer's trap: `y`, `on` and `off` are booleans here, `010` is eight, and aliases
 //! are counted, for a small text can ask for terabytes.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, Span, Tag};
 
 use super::json::{self, NESTING_MAX, Node};
@@ -22,6 +25,7 @@ pub struct Document {
     pub duplicates: Option<String>,
 }
 
+// Differs from Kubernetes: the lines of a quoted text must be indented, as YAML prescribes.
 /// Reads the first document of a YAML text.
 pub fn parse(text: &[u8]) -> Result<Document, String> {
     // Client libraries send JSON to server-side apply, and its parser is much faster.
@@ -31,10 +35,11 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     {
         return Ok(Document { node, duplicates: None });
     }
-    let text = String::from_utf8_lossy(text);
+    let text = unicode(text)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
+        unfinished_line: unfinished_line(text),
         anchors: BTreeMap::new(),
         copied: 0,
         depth: 0,
@@ -50,6 +55,28 @@ pub fn parse(text: &[u8]) -> Result<Document, String> {
     let duplicates = (!reader.duplicates.is_empty())
         .then(|| format!("yaml: unmarshal errors:\n{}", reader.duplicates.join("\n")));
     Ok(Document { node, duplicates })
+}
+
+/// The text of UTF-8, or of UTF-16 with a byte order mark.
+fn unicode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+    let unit: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => {
+            let text = str::from_utf8(bytes).map_err(|why| format!("yaml: {why}"))?;
+            return Ok(text.into());
+        }
+    };
+    let (pairs, []) = bytes.as_chunks::<2>() else {
+        return Err("yaml: incomplete UTF-16 character".into());
+    };
+    let letters = char::decode_utf16(pairs.iter().copied().map(unit));
+    letters.collect::<Result<String, _>>().map(Cow::Owned).map_err(|why| format!("yaml: {why}"))
+}
+
+fn unfinished_line(text: &str) -> Option<usize> {
+    let has_content = !text.trim_end_matches(' ').ends_with(['\n', '\r']);
+    has_content.then(|| text.chars().count())
 }
 
 /// False if there are duplicate or merge keys, or numbers that YAML may read differently.
@@ -69,6 +96,8 @@ fn is_same_in_yaml(node: &Node) -> bool {
 
 struct Reader<'a> {
     parser: Parser<'a, granit_parser::StrInput<'a>>,
+    /// Where the text ends, in characters, if its last line has content and no line break.
+    unfinished_line: Option<usize>,
     anchors: BTreeMap<usize, Node>,
     copied: usize,
     depth: usize,
@@ -105,7 +134,11 @@ impl<'a> Reader<'a> {
                 return Ok(node);
             }
             Event::Scalar(text, style, anchor, tag) => {
-                (scalar(&text, style, tag.as_deref())?, anchor)
+                // The parser ends a block with a line break even where the text has none.
+                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+                let is_cut = is_block && self.unfinished_line == Some(span.end.index());
+                let text = text.strip_suffix('\n').filter(|_| is_cut).unwrap_or(&text);
+                (scalar(text, style, tag.as_deref())?, anchor)
             }
             Event::SequenceStart(_, anchor, _) => (self.nested(Self::sequence)?, anchor),
             Event::MappingStart(_, anchor, _) => (self.nested(Self::mapping)?, anchor),
@@ -140,12 +173,12 @@ impl<'a> Reader<'a> {
 
     fn mapping(&mut self) -> Result<Node, String> {
         let mut fields: Vec<(String, Node)> = Vec::new();
-        let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-        let mut merged = Vec::new();
+        // Each key's place in `fields`, and whether it was written here rather than merged.
+        let mut seen: BTreeMap<String, (usize, bool)> = BTreeMap::new();
         loop {
             let (event, span) = self.next()?;
             if event == Event::MappingEnd {
-                break;
+                return Ok(Node::Object(fields));
             }
             let line = span.start.line();
             let is_merge =
@@ -153,51 +186,39 @@ impl<'a> Reader<'a> {
             let key = self.node(event, span)?;
             let (event, span) = self.next()?;
             let value = self.node(event, span)?;
-            if is_merge {
-                merged.push(value);
-                continue;
-            }
-            let key = key_text(key)?;
-            match seen.get(&key) {
-                Some(at) => {
-                    self.duplicates.push(format!("  line {line}: key {key:?} already set in map"));
-                    fields[*at].1 = value;
-                }
-                None => {
-                    seen.insert(key.clone(), fields.len());
+            let entries =
+                if is_merge { self.merged(value)? } else { vec![(key_text(key)?, value)] };
+            for (key, value) in entries {
+                let Some((at, is_written)) = seen.get_mut(&key) else {
+                    seen.insert(key.clone(), (fields.len(), !is_merge));
                     fields.push((key, value));
+                    continue;
+                };
+                if *is_written && !is_merge {
+                    self.duplicates.push(format!("  line {line}: key {key:?} already set in map"));
                 }
+                *is_written |= !is_merge;
+                fields[*at].1 = value;
             }
         }
-        for source in merged {
-            self.merge(&mut fields, &mut seen, source)?;
-        }
-        Ok(Node::Object(fields))
     }
 
-    /// `<<`: fields of a mapping, or of several, that are not set already.
-    fn merge(
-        &mut self,
-        fields: &mut Vec<(String, Node)>,
-        seen: &mut BTreeMap<String, usize>,
-        source: Node,
-    ) -> Result<(), String> {
+    /// The fields that `<<` sets, in order. As in Go, they replace those written before it, and of
+    /// several mappings the first one wins.
+    fn merged(&mut self, source: Node) -> Result<Vec<(String, Node)>, String> {
         self.count_copy(&source)?;
-        match source {
-            Node::Object(source) => {
-                for (key, value) in source {
-                    if !seen.contains_key(&key) {
-                        seen.insert(key.clone(), fields.len());
-                        fields.push((key, value));
-                    }
-                }
-                Ok(())
-            }
-            Node::Array(sources) if sources.iter().all(|one| matches!(one, Node::Object(_))) => {
-                sources.into_iter().try_for_each(|one| self.merge(fields, seen, one))
-            }
-            _ => Err("yaml: map merge requires map or sequence of maps as the value".into()),
+        let sources = match source {
+            Node::Array(sources) => sources,
+            one => vec![one],
+        };
+        let mut entries = Vec::new();
+        for source in sources.into_iter().rev() {
+            let Node::Object(fields) = source else {
+                return Err("yaml: map merge requires map or sequence of maps as the value".into());
+            };
+            entries.extend(fields);
         }
+        Ok(entries)
     }
 
     fn count_copy(&mut self, node: &Node) -> Result<(), String> {
@@ -235,7 +256,13 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Node, Str
     let tag = tag.map_or("", |one| {
         if one.handle().starts_with("tag:yaml.org,2002:") { one.suffix() } else { "" }
     });
-    if style != ScalarStyle::Plain && tag.is_empty() || tag == "str" || tag == "binary" {
+    if tag == "binary" {
+        let bytes = STANDARD.decode(text.replace(['\r', '\n'], ""));
+        let bytes = bytes.map_err(|_| "yaml: !!binary value contains invalid base64 data")?;
+        let text = String::from_utf8(bytes).map_err(|_| "yaml: !!binary value is not UTF-8")?;
+        return Ok(Node::String(text));
+    }
+    if style != ScalarStyle::Plain && tag.is_empty() || tag == "str" {
         return Ok(Node::String(text.into()));
     }
     let node = plain(text);
@@ -386,5 +413,32 @@ mod tests {
         }
         assert!(parse("[".repeat(100_000).as_bytes()).is_err());
         assert!(parse("- ".repeat(10_000).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn files_are_read_as_kubernetes_reads_them() {
+        let value_of_k = |bytes: &[u8]| parse(bytes).map(|one| one.node.get("k").cloned());
+        for (text, wanted) in [
+            ("k: |\n  é\n  b", "é\nb"),
+            ("k: |\n  é\n  b\n", "é\nb\n"),
+            ("k: |\n  b\n ", "b\n"),
+            ("k: |\n  b\n# c", "b\n"),
+            ("k: >\n  b\nl: c", "b\n"),
+            ("k: !!binary eA==", "x"),
+            ("{k: e, <<: {k: b}}", "b"),
+            ("{<<: {k: b}, k: e}", "e"),
+            ("{<<: [{k: b}, {k: c}]}", "b"),
+        ] {
+            let wanted = Ok(Some(Node::String(wanted.into())));
+            assert_eq!(value_of_k(text.as_bytes()), wanted, "{text:?}");
+            let marked = format!("\u{feff}{text}");
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = marked.encode_utf16().flat_map(order).collect();
+                assert_eq!(value_of_k(&bytes), wanted, "{text:?} in UTF-16");
+            }
+        }
+        for latin1 in [&b"k: \xe9"[..], b"{\"k\": \"\xe9\"}"] {
+            assert!(parse(latin1).is_err() && json::parse(latin1).is_err());
+        }
     }
 }

@@ -70,7 +70,21 @@ macro_rules! regex {
     };
 }
 
-regex!(URI, r"^(?:[A-Za-z][-+.0-9A-Za-z]*:|/)[^\x00-\x20\x7f]*$");
+// What Go's `ParseRequestURI` takes: `*`, or an absolute path after an optional scheme and authority, or
+// a scheme with anything but a path. Escapes are checked in the path only.
+regex!(
+    URI,
+    r"(?x)^(?: \*
+        | (?: (?: [A-Za-z][-+.0-9A-Za-z]*: )? /(?: (?:[^/%?\x00-\x1f\x7f]|%[[:xdigit:]]{2}) (?:[^%?\x00-\x1f\x7f]|%[[:xdigit:]]{2})* )?
+            | (?: / | [A-Za-z][-+.0-9A-Za-z]*:// (?: [^/?\x00-\x20\x7f]*@ )?
+                    (?: \[[^\]/?\x00-\x20]*\] (?::[0-9]*)?
+                        | (?: [^\[/?@\x23\x00-\x20\x7f][^/?@\x23\x00-\x20\x7f]* )? :[0-9]*
+                        | [^\[:/?@\x23\x00-\x20\x7f]* ) )
+                (?: /(?:[^%?\x00-\x1f\x7f]|%[[:xdigit:]]{2})* )?
+            | [A-Za-z][-+.0-9A-Za-z]*: (?: [^/?\x00-\x1f\x7f][^?\x00-\x1f\x7f]* )?
+          ) (?: \?[^\x00-\x1f\x7f]* )?
+    )$"
+);
 regex!(EMAIL, r"^(?:[^<>@]*<[^\s<>@]+@[^\s<>@]+>|[^\s<>@]+@[^\s<>@]+)$");
 regex!(
     MAC,
@@ -219,6 +233,13 @@ mod tests {
             ("hostname", "-a.example.com", false),
             ("uri", "https://example.com/x", true),
             ("uri", "example", false),
+            ("uri", "http://a/b c?%", true),
+            ("uri", "mailto:a@b", true),
+            ("uri", "https://u@[::1]:80", true),
+            ("uri", "//a", true),
+            ("uri", "http://a b", false),
+            ("uri", "http://a/%zz", false),
+            ("uri", "http://a:x", false),
             ("email", "a@example.com", true),
             ("byte", "aGk=", true),
             ("byte", "a", false),

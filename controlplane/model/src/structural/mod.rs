@@ -5,13 +5,14 @@
 #![allow(missing_docs, reason = "fields and variants are the keywords of JSON Schema")]
 
 pub mod format;
+mod pattern;
+
+pub use pattern::{PATTERN_BYTES_MAX, compile, compile_within};
 
 use std::collections::BTreeMap;
-use std::iter::Peekable;
-use std::str::Chars;
 use std::sync::OnceLock;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use serde_json::Value;
 
 use crate::look::Look;
@@ -259,161 +260,5 @@ impl Pattern {
     pub fn matches(&self, text: &str) -> bool {
         let compiled = self.compiled.get_or_init(|| compile(&self.text).ok());
         compiled.as_ref().is_some_and(|regex| regex.is_match(text))
-    }
-}
-
-/// Bytes that a compiled pattern may take.
-pub const PATTERN_BYTES_MAX: usize = 2 << 20;
-
-/// How often a part of a pattern may be repeated, which is Go's limit.
-const TIMES_MAX: u64 = 1_000;
-/// Letters that are looked at to see whether a brace begins a repetition.
-const REPETITION_LETTERS_MAX: usize = 24;
-
-/// Compiles a pattern in Go's syntax.
-pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
-    compile_within(pattern, PATTERN_BYTES_MAX)
-}
-
-/// The same for a pattern that may take no more than `bytes` when it is compiled.
-pub fn compile_within(pattern: &str, bytes: usize) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&translated(pattern)?).size_limit(bytes).build()
-}
-
-/// Go's syntax in that of the regex crate: there `\d` and its like are ASCII, and what is special
-/// inside brackets differs.
-fn translated(pattern: &str) -> Result<String, regex::Error> {
-    let mut out = String::with_capacity(pattern.len() + 16);
-    let mut letters = pattern.chars().peekable();
-    let mut in_class = false;
-    // How many repetition operators came just before this letter.
-    let mut repeated = 0;
-    while let Some(letter) = letters.next() {
-        let before = std::mem::take(&mut repeated);
-        match letter {
-            '*' | '+' | '?' if !in_class => {
-                repeated = before + 1;
-                if before > 1 || before == 1 && letter != '?' {
-                    return Err(regex::Error::Syntax("invalid nested repetition operator".into()));
-                }
-                out.push(letter);
-            }
-            '\\' => escape(&mut letters, in_class, &mut out),
-            '{' if !in_class => {
-                let Some(times) = repetition(&letters)? else {
-                    out.push_str(r"\{");
-                    continue;
-                };
-                if before > 0 {
-                    return Err(regex::Error::Syntax("invalid nested repetition operator".into()));
-                }
-                repeated = 1;
-                out.push('{');
-                out.extend(letters.by_ref().take(times));
-            }
-            '[' if in_class && letters.peek() == Some(&':') => {
-                // A named class such as `[:alpha:]`, up to its own bracket.
-                out.push('[');
-                for inner in letters.by_ref() {
-                    out.push(inner);
-                    if inner == ']' {
-                        break;
-                    }
-                }
-            }
-            '[' | '&' | '~' if in_class => out.extend(['\\', letter]),
-            '[' => {
-                in_class = true;
-                out.push('[');
-                out.extend(letters.next_if_eq(&'^'));
-                // A bracket that comes first is a letter.
-                if letters.next_if_eq(&']').is_some() {
-                    out.push_str(r"\]");
-                }
-            }
-            ']' => {
-                in_class = false;
-                out.push(']');
-            }
-            other => out.push(other),
-        }
-    }
-    Ok(out)
-}
-
-/// Translates what comes behind a backslash.
-fn escape(letters: &mut Peekable<Chars<'_>>, in_class: bool, out: &mut String) {
-    match letters.next() {
-        Some('d') => out.push_str("[0-9]"),
-        Some('D') => out.push_str("[^0-9]"),
-        Some('w') => out.push_str("[0-9A-Za-z_]"),
-        Some('W') => out.push_str("[^0-9A-Za-z_]"),
-        Some('s') => out.push_str(r"[\t\n\f\r ]"),
-        Some('S') => out.push_str(r"[^\t\n\f\r ]"),
-        Some('b') if !in_class => out.push_str(r"(?-u:\b)"),
-        Some(plain @ ('<' | '>')) => out.push(plain),
-        Some(named @ ('p' | 'P' | 'x')) => {
-            out.extend(['\\', named]);
-            // The braces of `\p{Greek}` and `\x{1F600}` repeat nothing.
-            if letters.peek() == Some(&'{') {
-                for inner in letters.by_ref() {
-                    out.push(inner);
-                    if inner == '}' {
-                        break;
-                    }
-                }
-            }
-        }
-        Some(other) => out.extend(['\\', other]),
-        None => out.push('\\'),
-    }
-}
-
-/// The letters of a repetition such as `{2,5}` behind its first brace; none if that is a letter itself.
-fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
-    let inner: String = letters.clone().take(REPETITION_LETTERS_MAX).collect();
-    let Some((inner, _)) = inner.split_once('}') else { return Ok(None) };
-    let (least, most) = inner.split_once(',').unwrap_or((inner, inner));
-    let is_number = |text: &str| {
-        text.bytes().all(|one| one.is_ascii_digit()) && (text.len() < 2 || !text.starts_with('0'))
-    };
-    if least.is_empty() || !is_number(least) || !is_number(most) {
-        return Ok(None);
-    }
-    let is_too_many =
-        |text: &str| !text.is_empty() && text.parse().is_ok_and(|times: u64| times > TIMES_MAX);
-    if is_too_many(least) || is_too_many(most) {
-        return Err(regex::Error::Syntax("invalid repeat count".into()));
-    }
-    Ok(Some(inner.len() + 1))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_mean_what_they_mean_to_go() {
-        for (pattern, text, wanted) in [
-            (r"^\d+$", "12", true),
-            (r"^\d+$", "१२", false),
-            (r"^[\w-]+$", "a-b_1", true),
-            (r"^[[a]+$", "[a", true),
-            (r"^[[:alpha:]_]+$", "a_b", true),
-            (r"^[]a]+$", "]a", true),
-            (r"^[a&&b]+$", "&", true),
-            (r"\bb\b", "a b c", true),
-            (r"^([a-z0-9]([-a-z0-9]*[a-z0-9])?)(\.[a-z]+)*$", "a-b.c", true),
-            ("b", "abc", true),
-            (r"^{a}$", "{a}", true),
-            (r"^\$\{[a-z]+}{2}$", "${a}}", true),
-            (r"^x{,5}{$", "x{,5}{", true),
-            (r"^\p{Greek}{2}\x{61}$", "αβa", true),
-        ] {
-            assert_eq!(Pattern::new(pattern).matches(text), wanted, "{pattern} on {text}");
-        }
-        for wrong in ["(?=a)", "a++", "a**", "a+??", "a{1001}", "a{2}{3}", "a*{2}"] {
-            assert!(compile(wrong).is_err(), "{wrong}");
-        }
     }
 }

@@ -9,7 +9,7 @@ mod mutations;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for, same};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -26,10 +26,6 @@ pub struct AdmissionPolicy {
 pub struct AdmissionPolicyBinding {
     /// Whether it is of a policy that changes objects.
     pub is_mutating: bool,
-}
-
-fn spec_changed(object: &Value, old: &Value) -> bool {
-    !same(object.get_or_null("spec"), old.get_or_null("spec"))
 }
 
 /// Fills in what says which requests are meant.
@@ -72,7 +68,7 @@ impl Strategy for AdmissionPolicy {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        bump_generation_if(spec_changed(object, old), object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -111,6 +107,10 @@ impl Strategy for AdmissionPolicy {
         let count = spec.list(if self.is_mutating { "mutations" } else { "validations" }).len();
         vec![show::name(object), count.into(), kind.into(), show::age(object, now)]
     }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
+    }
 }
 
 impl Strategy for AdmissionPolicyBinding {
@@ -126,7 +126,7 @@ impl Strategy for AdmissionPolicyBinding {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        bump_generation_if(spec_changed(object, old), object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -153,6 +153,10 @@ impl Strategy for AdmissionPolicyBinding {
         };
         let policy = spec.text("policyName").into();
         vec![show::name(object), policy, shown.into(), show::age(object, now)]
+    }
+
+    fn takes_any_finalizer(&self) -> bool {
+        true
     }
 }
 

@@ -14,7 +14,7 @@ mod tests;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -60,8 +60,7 @@ impl Strategy for CustomResourceDefinition {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
         if let Some(stored) = stored_version(object) {
             let mut all = object.get_or_null("status").list("storedVersions").to_vec();
             if !all.iter().any(|one| *one == stored) {

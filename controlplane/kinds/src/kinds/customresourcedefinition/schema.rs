@@ -6,6 +6,7 @@
 use serde_json::Value;
 
 use super::{rules, structural};
+use crate::custom::rules::Rules;
 use crate::custom::schema::{Schema, parts};
 use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::custom::{check, format, prune};
@@ -51,13 +52,16 @@ pub(super) fn check(schema: &Value, path: &str, has_status: bool) -> Vec<FieldEr
     }
     let structural = structural::check(schema, path);
     if structural.is_empty() {
-        defaults(schema, &mut Trail::at(path), &mut errors);
+        defaults(schema, &mut Trail::at(path), &mut errors, default_by_schema);
     }
     errors.extend(structural);
     let mut walk = Walk { trail: Trail::at(path), errors };
     walk.node(schema, None);
     if walk.errors.is_empty() {
-        return rules::meaning(schema, path);
+        walk.errors.extend(rules::meaning(schema, path));
+    }
+    if walk.errors.is_empty() {
+        defaults(schema, &mut Trail::at(path), &mut walk.errors, default_by_rules);
     }
     walk.errors.into_vec()
 }
@@ -92,30 +96,49 @@ pub(super) fn unknown_formats(definition: &Value) -> Vec<String> {
     found
 }
 
-/// A default must be what the schema would leave of it, and valid.
-fn defaults(schema: &Value, trail: &mut Trail, errors: &mut Errors) {
-    let default = schema.get_or_null("default");
-    if !default.is_null() {
-        let place = trail.field("default");
-        let parsed = Schema::of(schema);
-        let mut pruned = default.clone();
-        prune::prune_part(&mut pruned, &parsed);
-        if pruned != *default {
-            errors.add(FieldError::invalid(&place, default, "must not have unknown fields"));
-        }
-        errors.extend(check::check(&parsed, default, None, &place));
+/// Checks each default with `rule`, which gets its schema, the value and its path.
+fn defaults(
+    schema: &Value,
+    trail: &mut Trail,
+    errors: &mut Errors,
+    rule: fn(&Schema, &Value, &str) -> Vec<FieldError>,
+) {
+    if schema.has("default") {
+        errors.extend(rule(&Schema::of(schema), &schema["default"], &trail.field("default")));
     }
     if let Some(items) = schema.get("items") {
         let before = trail.down(PathSegment::Field("items"));
-        defaults(items, trail, errors);
+        defaults(items, trail, errors, rule);
         trail.back_to(before);
     }
     for (name, part) in schema.entries("properties") {
         let before = trail.down(PathSegment::Field("properties"));
         trail.down(PathSegment::Key(name));
-        defaults(part, trail, errors);
+        defaults(part, trail, errors, rule);
         trail.back_to(before);
     }
+}
+
+/// A default must be what the schema would leave of it, and valid.
+fn default_by_schema(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut pruned = default.clone();
+    prune::prune_part(&mut pruned, schema);
+    if pruned != *default {
+        errors.push(FieldError::invalid(path, default, "must not have unknown fields"));
+    }
+    errors.extend(check::check(schema, default, None, path));
+    errors
+}
+
+fn default_by_rules(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors =
+        Rules::of_part(schema).map(|rules| rules.check(default, None)).unwrap_or_default();
+    for error in &mut errors {
+        error.field =
+            if error.field == "<nil>" { path.into() } else { format!("{path}.{}", error.field) };
+    }
+    errors
 }
 
 struct Walk {

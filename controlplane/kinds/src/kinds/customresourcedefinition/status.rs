@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::FINALIZER;
 use super::check::{Approval, approval};
-use crate::kinds::look::{EditFields as _, Look as _, same};
+use crate::kinds::equality;
+use crate::kinds::look::{EditFields as _, Look as _};
 
 /// A condition without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,7 +129,7 @@ pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
     for at in order {
         let old = definitions[at].clone();
         settle_one(&mut definitions[at], &mut taken, now);
-        if !same(definitions[at].get_or_null("status"), old.get_or_null("status")) {
+        if equality::changed(&definitions[at], &old, "status") {
             changed.push(at);
         }
     }

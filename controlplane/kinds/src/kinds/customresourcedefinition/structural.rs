@@ -103,7 +103,8 @@ impl Walk {
                 }
             }
         }
-        self.limits(schema, schema);
+        // Kubernetes looks for undescribed fields only in what the root says.
+        self.limits(schema, (level == Level::Root).then_some(schema));
         self.types(schema, level);
         self.metadata(schema, level);
     }
@@ -174,7 +175,7 @@ impl Walk {
     }
 
     /// What a schema says of its values, here or nested; `structure` is what describes them.
-    fn limits(&mut self, schema: &Value, structure: &Value) {
+    fn limits(&mut self, schema: &Value, structure: Option<&Value>) {
         let is_either = |list: &[Value]| {
             let types: Vec<&str> = list.iter().map(|one| one.text("type")).collect();
             types == ["integer", "string"]
@@ -225,7 +226,7 @@ impl Walk {
         self.errors.add(FieldError::invalid(field, &pattern.into(), &text));
     }
 
-    fn nested(&mut self, schema: &Value, structure: &Value) {
+    fn nested(&mut self, schema: &Value, structure: Option<&Value>) {
         self.limits(schema, structure);
         for (name, text) in NOT_NESTED {
             if schema.has(name) && schema[name] != false {
@@ -233,11 +234,11 @@ impl Walk {
             }
         }
         if let Some(items) = schema.get("items") {
-            let known = structure.get_or_null("items");
+            let known = structure.map(|structure| &structure["items"]);
             self.below(&[PathSegment::Field("items")], |walk| walk.known(items, known));
         }
         for (name, part) in schema.entries("properties") {
-            let known = structure.get_or_null("properties").get_or_null(name);
+            let known = structure.map(|structure| &structure["properties"][name]);
             let steps = [PathSegment::Field("properties"), PathSegment::Key(name)];
             self.below(&steps, |walk| walk.known(part, known));
             if name == "metadata" {
@@ -248,15 +249,15 @@ impl Walk {
     }
 
     /// What is limited must be described outside of `allOf` and its like.
-    fn known(&mut self, schema: &Value, structure: &Value) {
-        if !structure.is_null() {
+    fn known(&mut self, schema: &Value, structure: Option<&Value>) {
+        if !structure.is_some_and(Value::is_null) {
             return self.nested(schema, structure);
         }
         let here = self.trail.path();
         let text = format!("because it is defined in {here}");
         self.errors.add(FieldError::required(outside(here), &text));
         // What is below is missing, too; once is enough.
-        self.nested(schema, schema);
+        self.nested(schema, None);
     }
 }
 

@@ -171,10 +171,6 @@ fn schemas_must_be_whole_and_their_defaults_fit() {
             "properties[p].items.properties[k].default: Required value: this property is in x-kubernetes-list-map-keys",
         ),
         (
-            json!({"type": "object", "anyOf": [{"properties": {"q": {"minimum": 1}}}]}),
-            "properties[p].properties[q]: Required value: because it is defined in",
-        ),
-        (
             json!({"type": "object", "properties": {"a": {"type": "string"}}, "additionalProperties": {"type": "string"}}),
             "properties[p].additionalProperties: Forbidden: additionalProperties and properties are mutual exclusive",
         ),
@@ -183,9 +179,26 @@ fn schemas_must_be_whole_and_their_defaults_fit() {
         let start = format!("spec.validation.openAPIV3Schema.{wanted}");
         assert!(found.len() == 1 && found[0].starts_with(&start), "{found:#?}\nfor {start}");
     }
+    let undescribed = json!({"type": "object", "anyOf": [{"properties": {"q": {"minimum": 1}}}]});
+    let below = json!({"type": "object", "properties": {"p": undescribed}});
+    assert_eq!(errors(&bads(below, true)), Vec::<String>::new());
+    let at_root = errors(&bads(undescribed, true));
+    assert!(
+        at_root.len() == 1 && at_root[0].contains("properties[q]: Required value"),
+        "{at_root:#?}"
+    );
     let either = json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]});
     let either = json!({"type": "object", "properties": {"p": either}});
     assert_eq!(errors(&bads(either, true)), Vec::<String>::new());
+}
+
+#[test]
+fn a_default_must_pass_its_rules() {
+    for (default, refused) in [(1, 0), (0, 1)] {
+        let part = json!({"type": "integer", "default": default, "x-kubernetes-validations": [{"rule": "self > 0"}]});
+        let found = errors(&bads(json!({"type": "object", "properties": {"p": part}}), true));
+        assert_eq!(found.len(), refused, "{found:?}");
+    }
 }
 
 #[test]

@@ -5,8 +5,9 @@ use serde_json::Value;
 use super::defaults::{self, EXEMPT};
 use crate::field::FieldError;
 use crate::kinds::check;
+use crate::kinds::equality::same_at;
 use crate::kinds::golang;
-use crate::kinds::look::{Look as _, Repeats, same};
+use crate::kinds::look::{Look as _, Repeats};
 use crate::name;
 
 const PRECEDENCE_MAX: i64 = 10_000;
@@ -75,7 +76,7 @@ pub(super) fn flow_schema(object: &Value) -> Vec<FieldError> {
         errors.extend(policy_rule(&format!("spec.rules[{index}]"), rule));
     }
     let wanted = mandatory(defaults::mandatory_schemas(), object);
-    if wanted.is_some_and(|wanted| !same(&wanted, spec)) {
+    if wanted.is_some_and(|wanted| !same_at(object, "spec", &wanted, spec)) {
         errors.push(fixed("FlowSchemaSpec", spec, own_name, ""));
     }
     errors
@@ -267,7 +268,7 @@ pub(super) fn priority_level(object: &Value) -> Vec<FieldError> {
         if is_exempt {
             have["exempt"] = wanted["exempt"].clone();
         }
-        if !same(&wanted, &have) {
+        if !same_at(object, "spec", &wanted, &have) {
             let but = if is_exempt { " except the 'spec.exempt' field" } else { "" };
             errors.push(fixed("PriorityLevelConfigurationSpec", spec, own_name, but));
         }

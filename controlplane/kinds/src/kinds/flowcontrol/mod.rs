@@ -9,7 +9,7 @@ pub mod defaults;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
 use super::show;
 use super::table::{AGE, NAME, text};
 use crate::field::FieldError;
@@ -50,8 +50,7 @@ fn prepare_create(object: &mut Value) {
 
 fn prepare_update(object: &mut Value, old: &Value) {
     object.copy_field("status", old);
-    let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-    bump_generation_if(changed, object, old);
+    bump_generation_for("spec", object, old);
 }
 
 fn prepare_status_update(object: &mut Value, old: &Value) {

@@ -10,6 +10,7 @@ use crate::kinds::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::{MODES_SORTED, modes};
 use crate::kinds::pod::placement_check::node_selector;
+use crate::kinds::pod::plugin_volume_check::plugin_source;
 use crate::kinds::pod::resources::amount;
 use crate::kinds::pod::volume_check::{driver_name, host_path, nfs, no_backsteps};
 
@@ -180,7 +181,7 @@ fn source(spec: &Value, path: &str) -> Vec<FieldError> {
                     errors.push(FieldError::required(format!("{path}.nodeAffinity"), detail));
                 }
             }
-            _ => {}
+            _ => errors.extend(plugin_source(kind, source, &at)),
         }
     }
     if !is_found {

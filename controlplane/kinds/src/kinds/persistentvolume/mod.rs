@@ -14,6 +14,9 @@ use super::check as common;
 use super::golang;
 use super::look::{EditFields, Look, same};
 use super::persistentvolumeclaim::{CLASS_NOTE, access_modes, class_of};
+use super::pod::defaults::plugin_volume;
+use super::pod::resources::round_lists;
+use super::pod::warning::OLD_LABELS;
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -33,9 +36,8 @@ impl Strategy for PersistentVolume {
         if let Some(source) = spec.child_if("hostPath") {
             source.default_to("type", "");
         }
-        if let Some(source) = spec.child_if("iscsi") {
-            source.default_text("iscsiInterface", "default");
-        }
+        plugin_volume(spec);
+        round_lists(spec, &["capacity"]);
         object.child("status").default_text("phase", "Pending");
     }
 
@@ -159,12 +161,35 @@ fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
     }
     let mode = |spec: &Value| spec.get_or_null("volumeMode").clone();
     errors.extend(common::immutable("volumeMode", &mode(spec), &mode(before)));
+    if before.has("nodeAffinity") && !same_nodes(&spec["nodeAffinity"], &before["nodeAffinity"]) {
+        let detail = "field is immutable, except for updating from beta label to GA";
+        errors.push(FieldError::invalid("nodeAffinity", &spec["nodeAffinity"], detail));
+    }
     let class = "volumeAttributesClassName";
     if before.has(class) && !spec.has(class) {
         let detail = "update from non-nil value to nil is forbidden";
         errors.push(FieldError::forbidden(format!("spec.{class}"), detail));
     }
     errors
+}
+
+/// Whether a node affinity is the old one, but for beta labels that got their stable names.
+fn same_nodes(new: &Value, old: &Value) -> bool {
+    let mut old = old.clone();
+    let terms = old.child("required").items_mut("nodeSelectorTerms");
+    for (term, new) in terms.iter_mut().zip(new["required"].list("nodeSelectorTerms")) {
+        for (one, new) in
+            term.items_mut("matchExpressions").iter_mut().zip(new.list("matchExpressions"))
+        {
+            if OLD_LABELS
+                .iter()
+                .any(|(beta, _, stable)| one["key"] == *beta && new["key"] == *stable)
+            {
+                one.copy_field("key", new);
+            }
+        }
+    }
+    same(new, &old)
 }
 
 #[cfg(test)]

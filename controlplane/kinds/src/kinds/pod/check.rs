@@ -6,12 +6,13 @@
 
 use serde_json::Value;
 
-use super::{container_check, placement_check, resource_check, security_check, volume_check};
+use super::{
+    annotations, container_check, env_check, os_check, placement_check, resource_check,
+    security_check, volume_check,
+};
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
-
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// Checks a new pod, `metadata` apart.
 pub(crate) fn new_pod(object: &Value) -> Vec<FieldError> {
@@ -24,14 +25,16 @@ pub(crate) fn new_pod(object: &Value) -> Vec<FieldError> {
         let detail = "cannot be set until all schedulingGates have been cleared";
         errors.push(FieldError::forbidden("spec.nodeName", detail));
     }
+    errors.extend(annotations::match_fields(object, "spec"));
     errors
 }
 
 /// Checks a pod, new or changed, `metadata` apart.
 pub(crate) fn pod(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
-    let mut errors = deletion_cost(object.get_or_null("metadata"), "metadata.annotations");
+    let mut errors = annotations::validate(object, "metadata.annotations");
     errors.extend(pod_spec(spec, "spec", true));
+    errors.extend(volume_check::claim_names(object));
     if spec.text("serviceAccountName").is_empty() {
         errors.extend(volume_check::no_tokens(spec));
     }
@@ -51,27 +54,16 @@ pub(crate) fn pod(object: &Value) -> Vec<FieldError> {
 pub(crate) fn template(template: &Value, path: &str) -> Vec<FieldError> {
     let metadata = template.get_or_null("metadata");
     let mut errors = check::labels(&format!("{path}.labels"), metadata, "labels");
-    let annotations = metadata.get_or_null("annotations");
-    errors
-        .extend(crate::objectmeta::annotation_errors(annotations, &format!("{path}.annotations")));
-    errors.extend(deletion_cost(metadata, &format!("{path}.annotations")));
+    let at = format!("{path}.annotations");
+    errors.extend(crate::objectmeta::annotation_errors(metadata.get_or_null("annotations"), &at));
+    errors.extend(annotations::validate(template, &at));
     errors.extend(pod_spec(template.get_or_null("spec"), &format!("{path}.spec"), false));
+    errors.extend(annotations::match_fields(template, &format!("{path}.spec")));
     if !template.get_or_null("spec").list("ephemeralContainers").is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
         errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), detail));
     }
     errors
-}
-
-fn deletion_cost(metadata: &Value, path: &str) -> Vec<FieldError> {
-    let annotations = metadata.get_or_null("annotations");
-    let cost = annotations.text(DELETION_COST);
-    let plain = !cost.starts_with('+') && (!cost.starts_with('0') || cost == "0");
-    if !annotations.has(DELETION_COST) || (plain && cost.parse::<i32>().is_ok()) {
-        return Vec::new();
-    }
-    let path = format!("{path}[{DELETION_COST}]");
-    vec![check::invalid(path, cost, "must be a 32bit integer")]
 }
 
 fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
@@ -101,6 +93,33 @@ fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
     errors.extend(placement_check::scheduling_gates(spec, &at("schedulingGates")));
     errors.extend(placement_check::spread(spec, &at("topologySpreadConstraints")));
     errors.extend(security_check::host_users(spec, path));
+    errors.extend(os_check::host_process(spec, path));
+    errors.extend(hostname_override(spec, &at("hostnameOverride")));
+    errors.extend(plain_fields(spec, path));
+    errors.extend(env_check::file_volumes(spec, path));
+    errors
+}
+
+fn hostname_override(spec: &Value, path: &str) -> Vec<FieldError> {
+    const LENGTH_MAX: usize = 64;
+    let Some(name) = spec["hostnameOverride"].as_str() else { return Vec::new() };
+    let mut errors = Vec::new();
+    for field in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|field| spec.flag(field)) {
+        errors.push(FieldError::forbidden(
+            path,
+            &format!("may not be specified when {field} is true"),
+        ));
+    }
+    if name.len() > LENGTH_MAX {
+        errors.push(check::too_long(path, LENGTH_MAX));
+    }
+    errors.extend(check::dns_subdomain(path, name));
+    errors
+}
+
+fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
+    let at = |field: &str| format!("{path}.{field}");
+    let mut errors = Vec::new();
     for field in ["serviceAccountName", "nodeName"] {
         if !spec.text(field).is_empty() {
             errors.extend(check::dns_subdomain(&at(field), spec.text(field)));
@@ -133,7 +152,7 @@ fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
         errors.extend(resource_check::overhead(spec, &at("overhead")));
     }
     if spec.has("os") {
-        errors.extend(os(spec.get_or_null("os"), &at("os.name")));
+        errors.extend(os_check::os(spec, path));
     }
     errors
 }
@@ -144,13 +163,6 @@ pub(crate) fn required_word(path: &str, word: &str, words: &[&str]) -> Vec<Field
         return vec![FieldError::required(path, "")];
     }
     check::one_of(path, word, words)
-}
-
-fn os(os: &Value, path: &str) -> Vec<FieldError> {
-    match os.text("name") {
-        "" => vec![FieldError::required(path, "cannot be empty")],
-        name => check::one_of(path, name, &["linux", "windows"]),
-    }
 }
 
 fn resource_claims(spec: &Value, path: &str) -> Vec<FieldError> {

@@ -96,15 +96,12 @@ fn init<'a>(
                 errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
             }
         }
-        if !one.list("resizePolicy").is_empty() {
-            let detail = "must not be set for init containers";
-            let shown: Vec<String> = one
-                .list("resizePolicy")
-                .iter()
-                .map(|policy| crate::kinds::golang::compact("ContainerResizePolicy", policy))
-                .collect();
-            let shown = format!("[{}]", shown.join(","));
-            errors.push(FieldError::invalid_text(format!("{path}.resizePolicy"), &shown, detail));
+        for (at, policy) in one.list("resizePolicy").iter().enumerate() {
+            if policy.text("restartPolicy") == "RestartContainer" {
+                let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                let path = format!("{path}.resizePolicy[{at}].restartPolicy");
+                errors.push(check::invalid(path, "RestartContainer", detail));
+            }
         }
     }
     errors
@@ -124,6 +121,7 @@ fn ephemeral<'a>(
         "lifecycle",
         "resizePolicy",
         "restartPolicy",
+        "restartPolicyRules",
     ];
     let detail = "cannot be set for an Ephemeral Container";
     let others = names.clone();
@@ -161,6 +159,7 @@ fn ephemeral<'a>(
     errors
 }
 
+// Differs from Kubernetes: the action `RestartAllContainers` is refused, as the node agent lacks it.
 /// The container's own restart policy and its rules.
 fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> {
     const RULES_MAX: usize = 20;
@@ -176,7 +175,7 @@ fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> 
     }
     if rules.len() > RULES_MAX {
         let path = format!("{path}.restartPolicyRules");
-        errors.push(check::too_long(&path, RULES_MAX));
+        errors.push(check::too_many(&path, rules.len(), RULES_MAX));
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.restartPolicyRules[{index}]");
@@ -194,7 +193,11 @@ fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> 
             &operators,
         ));
         if codes.list("values").len() > CODES_MAX {
-            errors.push(check::too_long(&format!("{path}.values"), CODES_MAX));
+            errors.push(check::too_many(
+                &format!("{path}.values"),
+                codes.list("values").len(),
+                CODES_MAX,
+            ));
         }
     }
     errors
@@ -206,7 +209,7 @@ fn common(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
         "" => errors.push(FieldError::required(format!("{path}.name"), "")),
         name => errors.extend(check::dns_label(&format!("{path}.name"), name)),
     }
-    if container.text("image").trim().is_empty() {
+    if container.text("image").is_empty() {
         errors.push(FieldError::required(format!("{path}.image"), ""));
     }
     errors.extend(required_word(
@@ -408,16 +411,16 @@ fn devices(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
 fn resize_policy(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
-    for policy in container.list("resizePolicy") {
+    for (index, policy) in container.list("resizePolicy").iter().enumerate() {
         let (name, restart) = (policy.text("resourceName"), policy.text("restartPolicy"));
         if !names.insert(name) {
-            errors.push(FieldError::duplicate(path, &name.into()));
+            errors.push(FieldError::duplicate(format!("{path}[{index}]"), &name.into()));
         }
-        errors.extend(check::one_of(path, name, &["cpu", "memory"]));
+        errors.extend(required_word(path, name, &["cpu", "memory"]));
         let policies = ["NotRequired", "RestartContainer"];
         errors.extend(required_word(path, restart, &policies));
         if pod.restart_policy == "Never" && restart != "NotRequired" {
-            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(check::invalid(path, restart, detail));
         }
     }

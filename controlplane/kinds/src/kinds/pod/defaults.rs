@@ -4,10 +4,14 @@
 //! adds (service account volumes, tolerations, priority). A newcomer's trap: a Pod gets more than
 //! a template: requests from limits, host ports and service links are defaulted on pods only.
 
+use std::sync::LazyLock;
+
+use regex::Regex;
 use serde_json::{Value, json};
 
 use super::resources;
 use crate::kinds::look::{EditFields, Look};
+use crate::kinds::persistentvolumeclaim::default_claim_spec;
 
 /// Fills in what a Pod has beyond its template, then the spec.
 pub(crate) fn pod(object: &mut Value) {
@@ -25,8 +29,27 @@ pub(crate) fn pod(object: &mut Value) {
             }
         }
     }
+    if spec.int("terminationGracePeriodSeconds") < 0 {
+        spec.put("terminationGracePeriodSeconds", 1);
+    }
     resources::default_pod_level(spec);
     pod_spec(spec);
+    if let Some(status) = object.child_if("status") {
+        pod_ips(status);
+    }
+}
+
+/// `podIP` is the first of `podIPs`, and decides if they differ.
+fn pod_ips(status: &mut Value) {
+    let first = status.list("podIPs").first().map_or("", |one| one.text("ip")).to_owned();
+    match status.text("podIP") {
+        ip if ip == first => {}
+        "" => status.put("podIP", first),
+        ip => {
+            let list = json!([{"ip": ip}]);
+            status.put("podIPs", list);
+        }
+    }
 }
 
 /// A request that is missing is the limit.
@@ -61,6 +84,10 @@ fn pod_spec(spec: &mut Value) {
     spec.default_to("terminationGracePeriodSeconds", 30);
     spec.default_text("schedulerName", "default-scheduler");
     service_account(spec);
+    resources::round_lists(spec, &["overhead"]);
+    if let Some(own) = spec.child_if("resources") {
+        resources::round_up(own);
+    }
     for volume_of_pod in spec.items_mut("volumes") {
         volume(volume_of_pod);
     }
@@ -143,19 +170,32 @@ fn http_get(handler: &mut Value) {
     }
 }
 
-/// `Always` for the tag `latest`, spoken or not; `IfNotPresent` for any other tag or a digest.
+/// `Always` for the tag `latest`, spoken or not; `IfNotPresent` for any other tag, a digest, or what is
+/// no image reference.
 fn default_pull_policy(image: &str) -> &'static str {
-    let (name, digest) = match image.split_once('@') {
-        Some((name, _)) => (name, true),
-        None => (image, false),
-    };
+    let (name, digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
     let last = name.rsplit('/').next().unwrap_or(name);
-    match last.split_once(':') {
-        Some((_, "latest")) => "Always",
-        Some(_) => "IfNotPresent",
-        None if digest => "IfNotPresent",
-        None => "Always",
+    let is_latest = last.split_once(':').map_or(!digest, |(_, tag)| tag == "latest");
+    if is_latest && is_repository(name.strip_suffix(":latest").unwrap_or(name)) {
+        "Always"
+    } else {
+        "IfNotPresent"
     }
+}
+
+fn is_repository(name: &str) -> bool {
+    static PATH: LazyLock<Regex> = LazyLock::new(|| {
+        let part = "[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
+        Regex::new(&format!("^{part}(?:/{part})*$")).expect("a constant pattern compiles")
+    });
+    let is_host = |host: &str| {
+        host.contains(['.', ':']) && !host.starts_with('.') || host.contains(char::is_uppercase)
+    };
+    let path =
+        name.split_once('/').filter(|(host, _)| is_host(host)).map_or(name, |(_, path)| path);
+    let is_image_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let implied = if name.contains('/') { "" } else { "library/" };
+    PATH.is_match(path) && !is_image_id && implied.len() + path.len() <= 255
 }
 
 fn volume(volume: &mut Value) {
@@ -174,28 +214,11 @@ fn volume(volume: &mut Value) {
             }
         }
     }
-    if let Some(iscsi) = volume.child_if("iscsi") {
-        iscsi.default_text("iscsiInterface", "default");
-    }
-    if let Some(rbd) = volume.child_if("rbd") {
-        rbd.default_text("pool", "rbd");
-        rbd.default_text("user", "admin");
-        rbd.default_text("keyring", "/etc/ceph/keyring");
-    }
-    if let Some(disk) = volume.child_if("azureDisk") {
-        disk.default_to("cachingMode", "ReadWrite");
-        disk.default_to("kind", "Shared");
-        disk.default_to("fsType", "ext4");
-        disk.default_to("readOnly", false);
-    }
-    if let Some(scale) = volume.child_if("scaleIO") {
-        scale.default_text("storageMode", "ThinProvisioned");
-        scale.default_text("fsType", "xfs");
-    }
+    plugin_volume(volume);
     if let Some(ephemeral) = volume.child_if("ephemeral")
         && let Some(claim) = ephemeral.child_if("volumeClaimTemplate")
     {
-        claim.child("spec").default_to("volumeMode", "Filesystem");
+        default_claim_spec(claim.child("spec"));
     }
     if let Some(image) = volume.child_if("image") {
         let policy = default_pull_policy(image.text("reference"));
@@ -220,6 +243,28 @@ fn downward_items(source: &mut Value) {
         if let Some(field) = item.child_if("fieldRef") {
             field.default_text("apiVersion", "v1");
         }
+    }
+}
+
+/// The defaults of in-tree volume plugins, in a pod or a PersistentVolume.
+pub(crate) fn plugin_volume(volume: &mut Value) {
+    if let Some(iscsi) = volume.child_if("iscsi") {
+        iscsi.default_text("iscsiInterface", "default");
+    }
+    if let Some(rbd) = volume.child_if("rbd") {
+        rbd.default_text("pool", "rbd");
+        rbd.default_text("user", "admin");
+        rbd.default_text("keyring", "/etc/ceph/keyring");
+    }
+    if let Some(disk) = volume.child_if("azureDisk") {
+        disk.default_to("cachingMode", "ReadWrite");
+        disk.default_to("kind", "Shared");
+        disk.default_to("fsType", "ext4");
+        disk.default_to("readOnly", false);
+    }
+    if let Some(scale) = volume.child_if("scaleIO") {
+        scale.default_text("storageMode", "ThinProvisioned");
+        scale.default_text("fsType", "xfs");
     }
 }
 

@@ -4,9 +4,13 @@
 //! values behind them. A newcomer's trap: which fields may be named differs between the
 //! environment and files.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
+use super::all_containers;
 use super::resources::amount;
+use super::volume_check::no_backsteps;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
@@ -86,12 +90,7 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     }
     if from.has("fileKeyRef") {
         sources += 1;
-        let of = from.get_or_null("fileKeyRef");
-        for field in ["volumeName", "path", "key"] {
-            if of.text(field).is_empty() {
-                errors.push(FieldError::required(format!("{path}.fileKeyRef.{field}"), ""));
-            }
-        }
+        errors.extend(file_ref(from.get_or_null("fileKeyRef"), &format!("{path}.fileKeyRef")));
     }
     if sources == 0 {
         errors.push(check::invalid(path, "", ONE_OF));
@@ -105,13 +104,48 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
 }
 
 fn key_ref(of: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    if of.text("name").is_empty() {
-        errors.push(FieldError::required(format!("{path}.name"), ""));
-    }
+    let mut errors = check::dns_subdomain(&format!("{path}.name"), of.text("name"));
     match of.text("key") {
         "" => errors.push(FieldError::required(format!("{path}.key"), "")),
         key => errors.extend(check::config_key(&format!("{path}.key"), key)),
+    }
+    errors
+}
+
+fn file_ref(of: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = check::required(path, of, &["key", "volumeName", "path"]);
+    let (key, volume) = (of.text("key"), of.text("volumeName"));
+    if !key.is_empty() {
+        errors.extend(check::texts(&format!("{path}.key"), key, crate::name::env_var_name(key)));
+    }
+    if !volume.is_empty() {
+        errors.extend(check::dns_label(&format!("{path}.volumeName"), volume));
+    }
+    errors.extend(no_backsteps(&format!("{path}.path"), of.text("path")));
+    errors
+}
+
+/// Files of variables must lie in an `emptyDir` of the pod.
+pub(super) fn file_volumes(spec: &Value, path: &str) -> Vec<FieldError> {
+    let volumes: BTreeMap<_, _> =
+        spec.list("volumes").iter().map(|one| (one.text("name"), one)).collect();
+    let mut errors = Vec::new();
+    for (container, path) in all_containers(spec, path) {
+        for (index, variable) in container.list("env").iter().enumerate() {
+            let Some(name) = variable["valueFrom"]["fileKeyRef"]["volumeName"].as_str() else {
+                continue;
+            };
+            let at = format!("{path}.env[{index}].valueFrom.fileKeyRef.volumeName");
+            match volumes.get(name) {
+                None => errors.push(FieldError::not_found(at, &name.into())),
+                Some(volume) if volume.has("emptyDir") => {}
+                Some(_) => errors.push(check::invalid(
+                    at,
+                    name,
+                    "referenced volume must be of type emptyDir",
+                )),
+            }
+        }
     }
     errors
 }
@@ -130,8 +164,10 @@ pub(super) fn env_from(container: &Value, path: &str) -> Vec<FieldError> {
         let kinds = ["configMapRef", "secretRef"];
         let given: Vec<_> = kinds.iter().filter(|kind| from.has(kind)).collect();
         for kind in &given {
-            if from.get_or_null(kind).text("name").is_empty() {
-                errors.push(FieldError::required(format!("{path}.{kind}.name"), ""));
+            let at = format!("{path}.{kind}.name");
+            match from.get_or_null(kind).text("name") {
+                "" => errors.push(FieldError::required(at, "")),
+                name => errors.extend(check::texts(&at, name, check::subdomain_name(name, true))),
             }
         }
         // Kubernetes leaves the index out of these two.
@@ -226,6 +262,10 @@ mod tests {
 
     #[test]
     fn bad_variables() {
+        let too_long = format!(
+            "e[0].valueFrom.secretKeyRef.name: Invalid value: {:?}: must be no more than 253 characters",
+            "a".repeat(254)
+        );
         for (variable, wanted) in [
             (json!({"name": "A", "value": "b"}), vec![]),
             (json!({"name": "1.a-b_"}), vec![]),
@@ -248,11 +288,8 @@ mod tests {
                 ],
             ),
             (
-                json!({"name": "A", "valueFrom": {"secretKeyRef": {}}}),
-                vec![
-                    "e[0].valueFrom.secretKeyRef.name: Required value",
-                    "e[0].valueFrom.secretKeyRef.key: Required value",
-                ],
+                json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "a".repeat(254)}}}),
+                vec![too_long.as_str(), "e[0].valueFrom.secretKeyRef.key: Required value"],
             ),
             (
                 json!({"name": "A", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.x"}}}),

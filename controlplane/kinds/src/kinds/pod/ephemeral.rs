@@ -5,15 +5,16 @@
 
 use serde_json::Value;
 
+use super::annotations::MIRROR;
 use super::check;
 use crate::field::FieldError;
+use crate::kinds::equality::same_at;
 use crate::kinds::golang;
-use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_for};
+use crate::update::only_new;
 
 const LIST: &str = "ephemeralContainers";
 const PATH: &str = "spec.ephemeralContainers";
-/// The annotation of pods that a node runs from a file of its own.
-const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Prepares such an update: the list and nothing else.
 pub fn prepare_ephemeral(object: &mut Value, old: &Value) {
@@ -26,8 +27,7 @@ pub fn prepare_ephemeral(object: &mut Value, old: &Value) {
     for field in ["annotations", "deletionTimestamp", "finalizers", "labels", "ownerReferences"] {
         metadata.copy_field(field, before);
     }
-    let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-    bump_generation_if(changed, object, old);
+    bump_generation_for("spec", object, old);
 }
 
 /// What is wrong with such an update.
@@ -36,12 +36,12 @@ pub fn validate_ephemeral(object: &Value, old: &Value) -> Vec<FieldError> {
         let detail = "static pods do not support ephemeral containers";
         return vec![FieldError::forbidden("", detail)];
     }
-    let mut errors = check::pod(object);
+    let mut errors = only_new(check::pod(object), || check::pod(old));
     let new = object.get_or_null("spec").list(LIST);
     for before in old.get_or_null("spec").list(LIST) {
         let name = before.text("name");
         let detail = match new.iter().find(|one| one.text("name") == name) {
-            Some(now) if same(now, before) => continue,
+            Some(now) if same_at(old, "spec.ephemeralContainers.*", now, before) => continue,
             Some(now) => {
                 let shown = |one| golang::pretty("EphemeralContainer", one);
                 let diff = golang::unified(&shown(before), &shown(now));

@@ -3,16 +3,21 @@
 //! Owns: the rules of core/v1 Pod. Must not know: admission, scheduling, the node agent. A
 //! newcomer's trap: most of a pod's spec may never change, and the refusal shows a diff.
 
+mod annotations;
 pub(crate) mod check;
 mod container_check;
 pub(crate) mod defaults;
 mod env_check;
 mod ephemeral;
+mod label_keys;
+mod os_check;
 pub(crate) mod placement_check;
+pub(crate) mod plugin_volume_check;
 mod probe_check;
 mod resize;
 pub(crate) mod resource_check;
 mod security_check;
+mod status_check;
 mod table;
 mod update_check;
 pub(crate) mod volume_check;
@@ -21,7 +26,8 @@ pub(crate) mod warning;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::look::{EditFields, Look, bump_generation_if, same};
+use super::look::{EditFields, Look, bump_generation_for};
+use crate::codec::special::{Precision, time_value};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
@@ -29,6 +35,20 @@ pub use ephemeral::{prepare_ephemeral, validate_ephemeral};
 pub(crate) use kijabi_model::pod_resources as resources;
 pub use resize::{prepare_resize, validate_resize};
 pub use resources::{amount, whole_pod};
+pub(crate) use update_check::copy_node_affinity;
+
+/// The lists of containers in a spec, in the order in which they start.
+const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+
+/// Every container of a spec that stands at `path`, with its own path.
+fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&'a Value, String)> {
+    CONTAINER_LISTS.into_iter().flat_map(move |list| {
+        spec.list(list)
+            .iter()
+            .enumerate()
+            .map(move |(index, one)| (one, format!("{path}.{list}[{index}]")))
+    })
+}
 
 /// The rules of Pods.
 #[derive(Debug)]
@@ -40,10 +60,9 @@ impl Strategy for Pod {
     }
 
     fn prepare_create(&self, object: &mut Value) {
+        label_keys::merge(object);
+        annotations::copy_apparmor_to_fields(object);
         let spec = object.child("spec");
-        if spec.int("terminationGracePeriodSeconds") < 0 {
-            spec.put("terminationGracePeriodSeconds", 1);
-        }
         let class = resources::qos_class(spec);
         let gated = !spec.list("schedulingGates").is_empty();
         let mut status = json!({"phase": "Pending", "qosClass": class});
@@ -59,8 +78,7 @@ impl Strategy for Pod {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
-        let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-        bump_generation_if(changed, object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -75,6 +93,14 @@ impl Strategy for Pod {
         }
     }
 
+    fn stamp_times(&self, object: &mut Value, old: &Value, now: Timestamp) {
+        if old.is_null() {
+            for condition in object.child("status").items_mut("conditions") {
+                condition.put("lastTransitionTime", time_value(now, Precision::Seconds));
+            }
+        }
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         check::new_pod(object)
     }
@@ -84,7 +110,7 @@ impl Strategy for Pod {
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        update_check::status(object, old)
+        status_check::status(object, old)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

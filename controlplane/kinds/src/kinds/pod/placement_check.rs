@@ -3,15 +3,18 @@
 //! Owns: the checks on affinity, tolerations, topology spread and scheduling gates. Must not know:
 //! nodes. A newcomer's trap: an empty toleration key needs the operator `Exists`.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
+use super::label_keys;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::node;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const BAD_OPERATOR: &str = "not a valid selector operator";
 
 /// The `affinity` of a pod.
@@ -26,7 +29,7 @@ pub(super) fn affinity(affinity: &Value, path: &str) -> Vec<FieldError> {
         let path = format!("{at}.{PREFERRED}[{index}]");
         errors.extend(weight(term, &path));
         let preference = term.get_or_null("preference");
-        errors.extend(node_selector_term(preference, &format!("{path}.preference")));
+        errors.extend(node_selector_term(preference, &format!("{path}.preference"), false));
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         let pods = affinity.get_or_null(kind);
@@ -59,14 +62,19 @@ pub(crate) fn node_selector(selector: &Value, path: &str) -> Vec<FieldError> {
     if terms.is_empty() {
         return vec![FieldError::required(path, "must have at least one node selector term")];
     }
-    let one = |(index, term)| node_selector_term(term, &format!("{path}[{index}]"));
+    let one = |(index, term)| node_selector_term(term, &format!("{path}[{index}]"), true);
     terms.iter().enumerate().flat_map(one).collect()
 }
 
-fn node_selector_term(term: &Value, path: &str) -> Vec<FieldError> {
+/// Only the values of a required term must be label values.
+fn node_selector_term(term: &Value, path: &str, is_required: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, requirement) in term.list("matchExpressions").iter().enumerate() {
-        errors.extend(node_requirement(requirement, &format!("{path}.matchExpressions[{index}]")));
+        errors.extend(node_requirement(
+            requirement,
+            &format!("{path}.matchExpressions[{index}]"),
+            is_required,
+        ));
     }
     for (index, requirement) in term.list("matchFields").iter().enumerate() {
         errors.extend(field_requirement(requirement, &format!("{path}.matchFields[{index}]")));
@@ -74,7 +82,7 @@ fn node_selector_term(term: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn node_requirement(requirement: &Value, path: &str) -> Vec<FieldError> {
+fn node_requirement(requirement: &Value, path: &str, is_required: bool) -> Vec<FieldError> {
     let values = requirement.list("values");
     let at = format!("{path}.values");
     let mut errors = match requirement.text("operator") {
@@ -94,7 +102,7 @@ fn node_requirement(requirement: &Value, path: &str) -> Vec<FieldError> {
         other => vec![check::invalid(format!("{path}.operator"), other, BAD_OPERATOR)],
     };
     errors.extend(check::qualified_name(&format!("{path}.key"), requirement.text("key")));
-    for (index, value) in values.iter().enumerate() {
+    for (index, value) in values.iter().enumerate().filter(|_| is_required) {
         let value = value.as_str().unwrap_or("");
         let texts = crate::name::label_value(value);
         errors.extend(check::texts(&format!("{at}[{index}]"), value, texts));
@@ -133,34 +141,15 @@ fn pod_term(term: &Value, path: &str) -> Vec<FieldError> {
     for name in term.list("namespaces").iter().filter_map(Value::as_str) {
         errors.extend(check::dns_label(&format!("{path}.namespace"), name));
     }
-    errors.extend(label_keys(term, path, "matchLabelKeys"));
-    errors.extend(label_keys(term, path, "mismatchLabelKeys"));
+    errors.extend(label_keys::validate(term, path));
     errors.extend(topology_key(term, path));
+    errors.extend(check::qualified_name(&format!("{path}.topologyKey"), term.text("topologyKey")));
     errors
 }
 
-fn topology_key(term: &Value, path: &str) -> Vec<FieldError> {
-    let key = term.text("topologyKey");
-    let path = format!("{path}.topologyKey");
-    let mut errors = Vec::new();
-    if key.is_empty() {
-        errors.push(FieldError::required(path.clone(), "can not be empty"));
-    }
-    errors.extend(check::qualified_name(&path, key));
-    errors
-}
-
-fn label_keys(term: &Value, path: &str, field: &str) -> Vec<FieldError> {
-    let keys = term.list(field);
-    let mut errors = Vec::new();
-    if !keys.is_empty() && !term.has("labelSelector") {
-        let detail = "must not be specified when labelSelector is not set";
-        errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
-    }
-    for (index, key) in keys.iter().filter_map(Value::as_str).enumerate() {
-        errors.extend(check::qualified_name(&format!("{path}.{field}[{index}]"), key));
-    }
-    errors
+fn topology_key(term: &Value, path: &str) -> Option<FieldError> {
+    let is_missing = term.text("topologyKey").is_empty();
+    is_missing.then(|| FieldError::required(format!("{path}.topologyKey"), "can not be empty"))
 }
 
 /// The `tolerations` of a pod.
@@ -218,9 +207,11 @@ pub(super) fn scheduling_gates(spec: &Value, path: &str) -> Vec<FieldError> {
 pub(super) fn spread(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let all = spec.list("topologySpreadConstraints");
-    let repeats = Repeats::of(all, |one| {
+    let pair = |one: &Value| {
         (one.text("topologyKey").to_owned(), one.text("whenUnsatisfiable").to_owned())
-    });
+    };
+    // Of two equal constraints, Kubernetes names the first.
+    let last: BTreeMap<_, _> = all.iter().map(pair).zip(0_usize..).collect();
     let positive = |path: String, value: i64| {
         let wrong = value <= 0;
         wrong.then(|| FieldError::invalid(path, &value.into(), "must be greater than zero"))
@@ -232,7 +223,7 @@ pub(super) fn spread(spec: &Value, path: &str) -> Vec<FieldError> {
         errors.extend(topology_key(one, &path));
         let whens = ["DoNotSchedule", "ScheduleAnyway"];
         errors.extend(check::one_of(&format!("{path}.whenUnsatisfiable"), when, &whens));
-        if repeats.at(index) {
+        if last.get(&pair(one)) != Some(&index) {
             let path = format!("{path}.{{topologyKey, whenUnsatisfiable}}");
             errors.push(FieldError::duplicate(path, &format!("{{{key}, {when}}}").into()));
         }
@@ -256,7 +247,7 @@ pub(super) fn spread(spec: &Value, path: &str) -> Vec<FieldError> {
                 ));
             }
         }
-        errors.extend(label_keys(one, &path, "matchLabelKeys"));
+        errors.extend(label_keys::validate(one, &path));
         let selector = one.get_or_null("labelSelector");
         errors.extend(check::label_selector(&format!("{path}.labelSelector"), selector));
     }
@@ -353,8 +344,8 @@ mod tests {
             shown(&spread(&spec, "s")),
             [
                 "s[0].maxSkew: Invalid value: 0: must be greater than zero",
+                "s[0].{topologyKey, whenUnsatisfiable}: Duplicate value: \"{zone, ScheduleAnyway}\"",
                 "s[0].minDomains: Invalid value: 2: can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway",
-                "s[1].{topologyKey, whenUnsatisfiable}: Duplicate value: \"{zone, ScheduleAnyway}\"",
             ]
         );
     }

@@ -5,7 +5,8 @@ use serde_json::Value;
 use super::resources::qos_class;
 use crate::field::FieldError;
 use crate::kinds::check;
-use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_for};
+use crate::update::only_new;
 
 const LISTS: [&str; 2] = ["initContainers", "containers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -31,8 +32,7 @@ pub fn prepare_resize(object: &mut Value, old: &Value) {
     for field in ["annotations", "deletionTimestamp", "finalizers", "labels", "ownerReferences"] {
         metadata.copy_field(field, old.get_or_null("metadata"));
     }
-    let changed = !same(object.get_or_null("spec"), old.get_or_null("spec"));
-    bump_generation_if(changed, object, old);
+    bump_generation_for("spec", object, old);
 }
 
 /// Validates a prepared resize: same containers, same QoS class, no request or limit removed.
@@ -44,7 +44,7 @@ pub fn validate_resize(object: &Value, old: &Value) -> Vec<FieldError> {
     if before.get_or_null("os").text("name") == "windows" {
         return vec![FieldError::forbidden("", "windows pods cannot be resized")];
     }
-    let mut errors = super::check::pod(object);
+    let mut errors = only_new(super::check::pod(object), || super::check::pod(old));
     if qos_class(spec) != qos_class(before) {
         let detail = "Pod QOS Class may not change as a result of resizing";
         errors.push(check::invalid("spec", qos_class(before), detail));

@@ -4,14 +4,15 @@
 //! newcomer's trap: extended resources (`example.com/gpu`) and huge pages cannot be overcommitted,
 //! so their request must equal their limit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::resources::{amount, of_containers};
 use crate::field::FieldError;
 use crate::kinds::check;
-use crate::kinds::look::{Look, Repeats};
+use crate::kinds::look::Look;
+use crate::quantity::Quantity;
 
 const STANDARD: &[&str] = &[
     "cpu",
@@ -61,7 +62,7 @@ fn is_extended(name: &str) -> bool {
         && crate::name::label_key(&format!("requests.{name}")).is_empty()
 }
 
-fn may_overcommit(name: &str) -> bool {
+pub(crate) fn may_overcommit(name: &str) -> bool {
     is_native(name) && !is_huge_page(name)
 }
 
@@ -121,37 +122,67 @@ pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldErr
 
 /// The `resources` of a container.
 pub(crate) fn container(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for (name, value) in resources.entries("limits") {
-        let path = format!("{path}.limits[{name}]");
-        errors.extend(container_resource(&path, name));
-        errors.extend(quantity_of(&path, name, value));
+    let mut errors = requirements(resources, container_resource, path);
+    errors.extend(claim_names(resources, claims, path));
+    errors
+}
+
+/// Limits and requests; `name_rule` checks the name of a resource.
+fn requirements(
+    resources: &Value,
+    name_rule: fn(&str, &str) -> Vec<FieldError>,
+    path: &str,
+) -> Vec<FieldError> {
+    let (mut errors, mut has_pages, mut has_compute) = (Vec::new(), false, false);
+    for list in ["limits", "requests"] {
+        for (name, value) in resources.entries(list) {
+            let at = format!("{path}.{list}[{name}]");
+            errors.extend(name_rule(&at, name));
+            errors.extend(quantity_of(&at, name, value));
+            if list == "requests" {
+                errors.extend(against_limit(resources, name, value, path));
+            }
+            errors.extend(whole_pages(&at, name, value));
+            has_pages |= is_huge_page(name);
+            has_compute |= matches!(name, "cpu" | "memory");
+        }
     }
-    for (name, value) in resources.entries("requests") {
-        let at = format!("{path}.requests[{name}]");
-        errors.extend(container_resource(&at, name));
-        errors.extend(quantity_of(&at, name, value));
-        errors.extend(against_limit(resources, name, value, path));
-    }
-    let lists = ["limits", "requests"];
-    let any = |wanted: fn(&str) -> bool| {
-        lists.iter().any(|list| resources.entries(list).iter().any(|(name, _)| wanted(name)))
-    };
-    if any(is_huge_page) && !any(|name| matches!(name, "cpu" | "memory")) {
+    if has_pages && !has_compute {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
-    let asked = resources.list("claims");
-    let repeats =
-        Repeats::of(asked, |one| (one.text("name").to_owned(), one.text("request").to_owned()));
-    for (index, claim) in asked.iter().enumerate() {
+    errors
+}
+
+fn whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
+    let page = Quantity::parse(name.strip_prefix("hugepages-")?).ok();
+    let page = page.and_then(Quantity::as_integer).filter(|bytes| *bytes > 0);
+    let given = amount(value)?;
+    let detail = format!("{given} is not positive integer multiple of {name}");
+    page.is_none_or(|page| given.units() % page != 0)
+        .then(|| FieldError::invalid(path, value, &detail))
+}
+
+/// A container uses a claim of its pod once as a whole, or each of its requests once.
+fn claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let mut seen: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (index, claim) in resources.list("claims").iter().enumerate() {
         let (name, request) = (claim.text("name"), claim.text("request"));
         let path = format!("{path}.claims[{index}]");
         if name.is_empty() {
             errors.push(FieldError::required(path, ""));
-        } else if repeats.at(index) {
-            let key = if request.is_empty() { name.into() } else { format!("{name}/{request}") };
-            errors.push(FieldError::duplicate(path, &key.into()));
-        } else if !claims.contains(name) {
+            continue;
+        }
+        if !request.is_empty() {
+            errors.extend(check::dns_label(&format!("{path}.request"), request));
+        }
+        let requests = seen.entry(name).or_default();
+        if requests.contains("") || (request.is_empty() && !requests.is_empty()) {
+            errors.push(FieldError::duplicate(&path, &name.into()));
+        } else if !requests.insert(request) {
+            errors.push(FieldError::duplicate(&path, &format!("{name}/{request}").into()));
+        }
+        if !claims.contains(name) {
             errors.push(FieldError::not_found(path, &name.into()));
         }
     }
@@ -187,30 +218,35 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     if !spec.has("resources") {
         return Vec::new();
     }
+    if spec["os"].text("name") == "windows" {
+        return vec![FieldError::forbidden(path, "may not be set for a windows pod")];
+    }
     let resources = spec.get_or_null("resources");
-    let supported = |name: &str| matches!(name, "cpu" | "memory") || is_huge_page(name);
-    let mut errors = Vec::new();
-    for list in ["limits", "requests"] {
-        for (name, value) in resources.entries(list) {
-            let at = format!("{path}.{list}[{name}]");
-            if supported(name) {
-                errors.extend(quantity_of(&at, name, value));
-            } else {
-                let names = ["cpu", "hugepages-", "memory"];
-                errors.push(FieldError::not_supported(at, &name.into(), &names));
-            }
-            if list == "requests" && supported(name) {
-                errors.extend(against_limit(resources, name, value, path));
+    let mut errors = requirements(resources, pod_resource, path);
+    for list in ["requests", "limits"] {
+        for (name, sum) in of_containers(spec, list) {
+            let own = &resources[list][&name];
+            if (list == "requests" || is_huge_page(&name))
+                && amount(own).is_some_and(|own| own < sum)
+            {
+                let detail =
+                    format!("must be greater than or equal to aggregate container {list} of {sum}");
+                errors.push(FieldError::invalid(format!("{path}.{list}[{name}]"), own, &detail));
             }
         }
     }
-    for (name, sum) in of_containers(spec, "requests") {
-        let asked = resources.get_or_null("requests").get_or_null(&name);
-        if amount(asked).is_some_and(|asked| asked < sum) {
-            let detail =
-                format!("must be greater than or equal to aggregate container requests of {sum}");
-            let at = format!("{path}.requests[{name}]");
-            errors.push(FieldError::invalid(at, asked, &detail));
+    for (index, container) in spec.list("containers").iter().enumerate() {
+        for (name, limit) in container["resources"].entries("limits") {
+            if let Some(most) =
+                amount(&resources["limits"][name]).filter(|most| amount(limit) > Some(*most))
+            {
+                let detail = format!("must be less than or equal to pod limits of {most}");
+                errors.push(FieldError::invalid(
+                    format!("{path}.containers[{index}][{name}].limits"),
+                    limit,
+                    &detail,
+                ));
+            }
         }
     }
     if !resources.list("claims").is_empty() {
@@ -220,15 +256,30 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The `overhead` of a pod.
-pub(super) fn overhead(spec: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for (name, value) in spec.entries("overhead") {
-        let path = format!("{path}.limits[{name}]");
-        errors.extend(container_resource(&path, name));
-        errors.extend(quantity_of(&path, name, value));
+fn pod_resource(path: &str, name: &str) -> Vec<FieldError> {
+    let errors = resource_name(path, name);
+    if !errors.is_empty() || is_huge_page(name) {
+        return errors;
+    }
+    check::one_of(path, name, &["cpu", "hugepages-", "memory"])
+}
+
+/// The name of any resource: one of Kubernetes' own, or one with a domain.
+pub(crate) fn resource_name(path: &str, name: &str) -> Vec<FieldError> {
+    let mut errors = check::qualified_name(path, name);
+    if errors.is_empty() && !name.contains('/') && !is_standard_quota(name) {
+        errors.push(check::invalid(
+            path,
+            name,
+            "must be a standard resource type or fully qualified",
+        ));
     }
     errors
+}
+
+/// The `overhead` of a pod.
+pub(super) fn overhead(spec: &Value, path: &str) -> Vec<FieldError> {
+    requirements(&serde_json::json!({"limits": spec["overhead"]}), container_resource, path)
 }
 
 #[cfg(test)]

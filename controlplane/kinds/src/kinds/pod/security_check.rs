@@ -7,11 +7,13 @@
 use serde_json::Value;
 
 use super::volume_check::descending_path;
+use super::{all_containers, os_check};
 use crate::field::FieldError;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::{check, golang};
 
 const ID_MAX: i64 = i32::MAX as i64;
+const PROFILE_BYTES_MAX: usize = 4095;
 
 fn id(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     match owner.int_opt(field) {
@@ -34,9 +36,7 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
     let path = format!("{spec_path}.securityContext");
     let mut errors = Vec::new();
     if spec.flag("hostNetwork") {
-        for list in ["containers", "initContainers"] {
-            errors.extend(host_ports(spec, spec_path, list, is_pod));
-        }
+        errors.extend(host_ports(spec, spec_path, is_pod));
     }
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
         errors.extend(id(context, field, &path));
@@ -53,6 +53,7 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
     errors.extend(sysctls(spec, &format!("{path}.sysctls")));
     errors.extend(word(context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]));
     errors.extend(profile(context, "seccompProfile", "seccomp", &path));
+    errors.extend(os_check::windows_options(context, &path));
     errors.extend(profile(context, "appArmorProfile", "AppArmor", &path));
     errors.extend(word(context, "supplementalGroupsPolicy", &path, &["Merge", "Strict"]));
     errors.extend(word(context, "seLinuxChangePolicy", &path, &["MountOption", "Recursive"]));
@@ -60,13 +61,13 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
 }
 
 /// Ports of a pod on the host's network: they are the host's ports.
-fn host_ports(spec: &Value, spec_path: &str, list: &str, is_pod: bool) -> Vec<FieldError> {
+fn host_ports(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (index, container) in spec.list(list).iter().enumerate() {
+    for (index, container) in spec.list("containers").iter().enumerate() {
         for (at, port) in container.list("ports").iter().enumerate() {
             let (outer, inner) = (port.int("hostPort"), port.int("containerPort"));
             if (is_pod || outer != 0) && outer != inner {
-                let path = format!("{spec_path}.{list}[{index}].ports[{at}].hostPort");
+                let path = format!("{spec_path}.containers[{index}].ports[{at}].hostPort");
                 let detail = "must match `containerPort` when `hostNetwork` is true";
                 errors.push(FieldError::invalid(path, &outer.into(), detail));
             }
@@ -80,11 +81,16 @@ pub(super) fn host_users(spec: &Value, path: &str) -> Vec<FieldError> {
     if !spec.has("hostUsers") || spec.flag("hostUsers") {
         return Vec::new();
     }
-    ["hostNetwork", "hostPID", "hostIPC"]
+    // Kubernetes writes two of the paths with a capital.
+    let namespaces =
+        [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")];
+    let shared = namespaces
         .iter()
-        .filter(|field| spec.flag(field))
-        .map(|field| FieldError::forbidden(format!("{path}.{field}"), "when `hostUsers` is false"))
-        .collect()
+        .filter(|(field, _)| spec.flag(field))
+        .map(|(_, shown)| format!("{path}.{shown}"));
+    let devices = all_containers(spec, path).filter(|(one, _)| one.has("volumeDevices"));
+    let paths = shared.chain(devices.map(|(_, path)| format!("{path}.volumeDevices")));
+    paths.map(|path| FieldError::forbidden(path, "when `hostUsers` is false")).collect()
 }
 
 fn is_sysctl(name: &str) -> bool {
@@ -161,10 +167,17 @@ fn profile(owner: &Value, field: &str, what: &str, path: &str) -> Vec<FieldError
             errors.push(FieldError::required(at, &detail));
         }
         ("Localhost", true) if what == "seccomp" => errors.extend(descending_path(&at, local)),
-        ("Localhost", true) if local.trim().is_empty() => {
+        ("Localhost", true) if local.trim() != local => {
+            errors.push(check::invalid(at, local, "must not be padded with whitespace"));
+        }
+        ("Localhost", true) if local.len() > PROFILE_BYTES_MAX => {
+            errors.push(check::too_long(&at, PROFILE_BYTES_MAX));
+        }
+        ("Localhost", true) if local.is_empty() => {
             errors.push(FieldError::required(at, "must be set when AppArmor type is Localhost"));
         }
         ("Localhost", true) | (_, false) => {}
+        _ if what == "AppArmor" && !errors.is_empty() => {}
         (_, true) => {
             let detail = format!("can only be set when {what} type is Localhost");
             errors.push(check::invalid(at, local, &detail));
@@ -199,6 +212,7 @@ pub(super) fn container(context: &Value, host_users: bool, path: &str) -> Vec<Fi
             errors.push(FieldError::invalid_text(path, &shown(), &detail));
         }
     }
+    errors.extend(os_check::windows_options(context, path));
     errors.extend(profile(context, "appArmorProfile", "AppArmor", path));
     errors
 }

@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::resources::qos_class;
+use super::annotations;
+use super::placement_check::REQUIRED;
 use crate::field::FieldError;
 use crate::kinds::check;
+use crate::kinds::equality::same_at;
 use crate::kinds::golang;
-use crate::kinds::look::{EditFields, Look, same};
+use crate::kinds::look::{EditFields, Look};
 
 const OPEN_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 /// Longest spec whose change is shown as a diff.
@@ -22,6 +24,7 @@ const DIFF_LINES_MAX: usize = 20_000;
 pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
     let mut errors = super::check::pod(object);
+    errors.extend(annotations::validate_update(object, old));
     for list in ["containers", "initContainers"] {
         let path = format!("spec.{list}");
         if spec.list(list).len() != before.list(list).len() {
@@ -39,15 +42,16 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     }
     errors.extend(only_more_tolerations(spec, before));
     errors.extend(only_fewer_gates(spec, before));
-    if same(spec, before) {
+    if same_at(old, "spec", spec, before) {
         return errors;
     }
-    let class = qos_class(spec);
-    if class != qos_class(before) {
-        errors.push(check::invalid("metadata", class, "Pod QOS is immutable"));
+    let mut munged = with_open_fields_of(spec, before);
+    if !before.list("schedulingGates").is_empty() {
+        errors.extend(only_narrower(spec, before));
+        munged.copy_field("nodeSelector", before);
+        copy_node_affinity(&mut munged, before);
     }
-    let munged = with_open_fields_of(spec, before);
-    if !same(&munged, before) {
+    if !same_at(old, "spec", &munged, before) {
         let diff = diff(before, &munged);
         let detail = format!("pod updates may not change fields other than {OPEN_FIELDS}\n{diff}");
         errors.push(FieldError::forbidden("spec", &detail));
@@ -105,13 +109,14 @@ fn only_fewer_gates(spec: &Value, before: &Value) -> Vec<FieldError> {
         before.list("schedulingGates").iter().map(|gate| gate.text("name")).collect();
     spec.list("schedulingGates")
         .iter()
-        .filter(|gate| !old.contains(gate.text("name")))
-        .map(|gate| {
+        .enumerate()
+        .filter(|(_, gate)| !old.contains(gate.text("name")))
+        .map(|(index, gate)| {
             let detail = format!(
                 "only deletion is allowed, but found new scheduling gate '{}'",
                 gate.text("name")
             );
-            FieldError::forbidden("spec.schedulingGates", &detail)
+            FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), &detail)
         })
         .collect()
 }
@@ -131,77 +136,42 @@ fn with_open_fields_of(spec: &Value, before: &Value) -> Value {
     if before.int(grace) < 0 && munged.int(grace) == 1 {
         munged.copy_field(grace, before);
     }
-    let gated = !before.list("schedulingGates").is_empty();
-    let kept = |spec: &Value| {
-        before
-            .entries("nodeSelector")
-            .iter()
-            .all(|(key, value)| spec.get_or_null("nodeSelector").get(key) == Some(value))
-    };
-    // A gated pod may be narrowed to fewer nodes.
-    if gated && kept(spec) {
-        munged.copy_field("nodeSelector", before);
-    }
     munged
 }
 
-/// Checks an update through `/status`.
-pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
-    let (spec, status, before) =
-        (object.get_or_null("spec"), object.get_or_null("status"), old.get_or_null("status"));
-    let mut errors = Vec::new();
-    if spec.text("nodeName") != old.get_or_null("spec").text("nodeName") {
-        errors.push(FieldError::forbidden("status.nodeName", "may not be changed directly"));
+/// Gives a spec the node affinity of another, and no `affinity` at all if that one has none to match.
+pub(crate) fn copy_node_affinity(spec: &mut Value, other: &Value) {
+    let affinity = spec.child("affinity");
+    affinity.copy_field("nodeAffinity", &other["affinity"]);
+    if spec.size("affinity") == 0 && !other.has("affinity") {
+        spec.drop_field("affinity");
     }
-    let nominated = status.text("nominatedNodeName");
-    if !nominated.is_empty() && nominated != before.text("nominatedNodeName") {
-        errors.extend(check::dns_subdomain("status.nominatedNodeName", nominated));
-    }
-    let (class, class_before) = (status.get_or_null("qosClass"), before.get_or_null("qosClass"));
-    errors.extend(check::immutable("status.qosClass", class, class_before));
-    if spec.text("restartPolicy") != "Always" {
-        let failures_restart = spec.text("restartPolicy") == "OnFailure";
-        errors.extend(no_resurrection(spec, status, before, "containerStatuses", failures_restart));
-    }
-    for (list, field) in [("podIPs", "ip"), ("hostIPs", "ip")] {
-        for (index, one) in status.list(list).iter().enumerate() {
-            errors.extend(check::ip(&format!("status.{list}[{index}]"), one.text(field)));
-        }
-    }
-    errors
 }
 
-/// A container that will not be restarted stays terminated.
-fn no_resurrection(
-    spec: &Value,
-    status: &Value,
-    before: &Value,
-    list: &str,
-    failures_restart: bool,
-) -> Vec<FieldError> {
-    let ended = |one: &Value| one.get_or_null("state").get_or_null("terminated").clone();
-    let alive: BTreeSet<&str> = status
-        .list(list)
-        .iter()
-        .filter(|one| !ended(one).is_object())
-        .map(|one| one.text("name"))
-        .collect();
+/// A gated pod may be narrowed to fewer nodes.
+fn only_narrower(spec: &Value, before: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (index, old) in before.list(list).iter().enumerate() {
-        let end = ended(old);
-        if !end.is_object() || (failures_restart && end.int("exitCode") != 0) {
-            continue;
-        }
-        // A container's own restart policy and rules override the pod's.
-        let may_restart = spec.list("containers").iter().any(|one| {
-            one.text("name") == old.text("name")
-                && (matches!(one.text("restartPolicy"), "Always" | "OnFailure")
-                    || one.has("restartPolicyRules"))
-        });
-        if alive.contains(old.text("name")) && !may_restart {
-            let detail = "may not be transitioned to non-terminated state";
-            let path = format!("status.{list}[{index}].state");
-            errors.push(FieldError::forbidden(path, detail));
+    let selector = &spec["nodeSelector"];
+    if before.entries("nodeSelector").iter().any(|(key, value)| selector[key] != **value) {
+        let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(FieldError::invalid("spec.nodeSelector", selector, detail));
+    }
+    let [new, old] = [spec, before].map(|spec| &spec["affinity"]["nodeAffinity"][REQUIRED]);
+    let path = format!("spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms");
+    let (terms, old_terms) = (new.list("nodeSelectorTerms"), old.list("nodeSelectorTerms"));
+    if !old_terms.is_empty() && terms.len() != old_terms.len() {
+        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.push(FieldError::invalid(path, &new["nodeSelectorTerms"], detail));
+        return errors;
+    }
+    let lists = ["matchExpressions", "matchFields"];
+    // An empty term matches no node, so anything added to it would widen it.
+    let is_empty = |term: &Value| lists.iter().all(|list| term.list(list).is_empty());
+    for (index, (term, old)) in terms.iter().zip(old_terms).enumerate() {
+        let is_kept = lists.iter().all(|list| term.list(list).starts_with(old.list(list)));
+        if !is_kept || is_empty(old) != is_empty(term) {
+            let detail = "only additions are allowed (no mutations or deletions)";
+            errors.push(FieldError::invalid(format!("{path}[{index}]"), term, detail));
         }
     }
     errors
@@ -272,7 +242,7 @@ mod tests {
                 "a gate",
                 |spec| spec["schedulingGates"] = json!([{"name": "g"}]),
                 &[
-                    "spec.schedulingGates: Forbidden: only deletion is allowed, but found new scheduling gate 'g'",
+                    "spec.schedulingGates[0].name: Forbidden: only deletion is allowed, but found new scheduling gate 'g'",
                 ],
             ),
         ];
@@ -282,21 +252,5 @@ mod tests {
             let got: Vec<_> = update(&new, &old).iter().map(ToString::to_string).collect();
             assert_eq!(got, wanted, "{what}");
         }
-    }
-
-    #[test]
-    fn status_updates() {
-        let ended =
-            json!({"containerStatuses": [{"name": "c", "state": {"terminated": {"exitCode": 0}}}]});
-        let running = json!({"containerStatuses": [{"name": "c", "state": {"running": {}}}]});
-        let of = |policy: &str, status: &Value| json!({"spec": {"restartPolicy": policy}, "status": status});
-        assert_eq!(super::status(&of("Always", &running), &of("Always", &ended)), []);
-        let got = super::status(&of("Never", &running), &of("Never", &ended));
-        assert_eq!(
-            got.first().map(ToString::to_string).as_deref(),
-            Some(
-                "status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"
-            )
-        );
     }
 }

@@ -7,11 +7,13 @@ use serde_json::Value;
 
 use super::container_check::Volumes;
 use super::env_check::{FILE_FIELDS, field_ref, resource_ref};
+use super::plugin_volume_check::plugin_source;
 use super::resources::amount;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::claim_spec;
+use crate::objectmeta::annotation_errors;
 
 /// Every kind of volume in the order of Kubernetes' checks, with the text fields it must have.
 const SOURCES: &[(&str, &[&str])] = &[
@@ -144,7 +146,7 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
             source.text("pullPolicy"),
             &["Always", "IfNotPresent", "Never"],
         ),
-        _ => Vec::new(),
+        _ => plugin_source(kind, source, path),
     }
 }
 
@@ -237,15 +239,16 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
     for (index, part) in source.list("sources").iter().enumerate() {
         let at = format!("{path}.sources[{index}]");
         let given: Vec<_> = KINDS.iter().copied().filter(|kind| part.has(kind)).collect();
-        for (nth, kind) in given.iter().enumerate() {
+        for kind in &given {
             let (one, at) = (part.get_or_null(kind), format!("{at}.{kind}"));
-            if nth > 0 {
-                errors.push(FieldError::forbidden(at, ONE_TYPE));
-                continue;
-            }
             errors.extend(projection(kind, one, &at));
+            if *kind == "serviceAccountToken" {
+                errors.extend(check::required(path, one, &["path"]));
+                errors.extend(local_path(&format!("{path}.path"), one.text("path")));
+            }
             let own = [one.text("path")];
             let items = one.list("items").iter().map(|item| item.text("path"));
+            // Differs from Kubernetes: where a token may take the path of another file, and hide it.
             for place in items.chain(own).filter(|place| !place.is_empty()) {
                 if !taken.insert(place) {
                     let shown = if one.has("name") { one.text("name") } else { place };
@@ -254,10 +257,8 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
                 }
             }
         }
-        if given.is_empty() {
-            let words = "secret, downwardAPI, configMap, serviceAccountToken, clusterTrustBundle or podCertificate";
-            let detail = format!("must specify one of: {words}");
-            errors.push(FieldError::required(at, &detail));
+        if given.len() > 1 {
+            errors.push(FieldError::forbidden(at, &format!("{ONE_TYPE} per source")));
         }
     }
     errors
@@ -288,28 +289,6 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
             } else if seconds > SECONDS_MAX {
                 let detail = "may not specify a duration larger than 2^32 seconds";
                 errors.push(FieldError::invalid(at, &seconds.into(), detail));
-            }
-            match one.text("path") {
-                "" => errors.push(FieldError::required(format!("{path}.path"), "")),
-                place => errors.extend(local_path(&format!("{path}.path"), place)),
-            }
-        }
-        "clusterTrustBundle" => {
-            match (one.has("name"), one.has("signerName")) {
-                (true, true) => errors.push(check::invalid(
-                    path,
-                    "",
-                    "only one of name and signerName may be used",
-                )),
-                (false, false) => errors.push(FieldError::required(
-                    path,
-                    "either name or signerName must be specified",
-                )),
-                _ => {}
-            }
-            match one.text("path") {
-                "" => errors.push(FieldError::required(format!("{path}.path"), "")),
-                place => errors.extend(local_path(&format!("{path}.path"), place)),
             }
         }
         _ => {}
@@ -352,7 +331,49 @@ fn ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
     let template = source.get_or_null("volumeClaimTemplate");
     let metadata = template.get_or_null("metadata");
     let mut errors = check::labels(&format!("{path}.metadata.labels"), metadata, "labels");
+    errors.extend(annotation_errors(
+        &metadata["annotations"],
+        &format!("{path}.metadata.annotations"),
+    ));
+    for (field, value) in template.entries("metadata") {
+        if !matches!(field, "labels" | "annotations") && !value.is_null() {
+            errors.push(FieldError::forbidden(format!("{path}.metadata.{field}"), "cannot be set"));
+        }
+    }
     errors.extend(claim_spec(template.get_or_null("spec"), &format!("{path}.spec")));
+    errors
+}
+
+/// The claims made for a pod's ephemeral volumes need valid names that no other volume refers to.
+pub(super) fn claim_names(pod: &Value) -> Vec<FieldError> {
+    let volumes = pod["spec"].list("volumes");
+    let name_of =
+        |volume: &Value| format!("{}-{}", pod["metadata"].text("name"), volume.text("name"));
+    let made: Vec<_> =
+        volumes.iter().map(|one| one.has("ephemeral").then(|| name_of(one))).collect();
+    let taken: std::collections::BTreeSet<_> = made.iter().flatten().map(String::as_str).collect();
+    let mut errors = Vec::new();
+    for (index, (volume, claim)) in volumes.iter().zip(&made).enumerate() {
+        if let Some(claim) =
+            claim.as_ref().filter(|claim| claim.len() > crate::name::SUBDOMAIN_LENGTH_MAX)
+        {
+            let detail = format!("PVC name {claim:?}: must be no more than 253 characters");
+            errors.push(check::invalid(
+                format!("spec.volumes[{index}].name"),
+                volume.text("name"),
+                &detail,
+            ));
+        }
+        let claim = volume["persistentVolumeClaim"].text("claimName");
+        if taken.contains(claim) {
+            let detail = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.push(check::invalid(
+                format!("spec.volumes[{index}].persistentVolumeClaim.claimName"),
+                claim,
+                detail,
+            ));
+        }
+    }
     errors
 }
 
@@ -393,7 +414,7 @@ pub(super) fn descending_path(path: &str, value: &str) -> Vec<FieldError> {
 /// The same for a file of a volume, whose name may not look like the volume's own.
 fn local_path(path: &str, value: &str) -> Vec<FieldError> {
     let mut errors = descending_path(path, value);
-    if value.starts_with("..") && !value.starts_with("../") && value != ".." {
+    if value.starts_with("..") && !value.starts_with("../") {
         errors.push(check::invalid(path, value, "must not start with '..'"));
     }
     errors

@@ -11,7 +11,7 @@ use super::resources::amount;
 use crate::kinds::look::{Look, Repeats};
 
 /// Labels that have newer names: the old one, since when it is old, the new one.
-const OLD_LABELS: &[(&str, &str, &str)] = &[
+pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
     ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
     ("failure-domain.beta.kubernetes.io/region", "v1.17", "topology.kubernetes.io/region"),

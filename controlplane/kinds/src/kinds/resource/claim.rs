@@ -51,7 +51,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::immutable("spec", &object["spec"], &old["spec"])
+        check::unchanged("spec", object, old)
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
@@ -90,7 +90,7 @@ impl Strategy for ResourceClaimTemplate {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::immutable("spec", &object["spec"], &old["spec"])
+        check::unchanged("spec", object, old)
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

@@ -6,6 +6,7 @@ use super::claim::request_reference;
 use super::{ITEMS_MAX, configuration, each, each_unique, label_field, payload, pool_name};
 use crate::field::FieldError;
 use crate::kinds::check;
+use crate::kinds::equality::same_at;
 use crate::kinds::look::Look;
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
@@ -36,6 +37,7 @@ pub(super) fn validate(claim: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(match (&status["allocation"], &before["allocation"]) {
         (Value::Null, _) => Vec::new(),
         (new, Value::Null) => allocation(new, &claim["spec"]["devices"]),
+        (new, old) if same_at(claim, "status.allocation", new, old) => Vec::new(),
         (new, old) => check::immutable("status.allocation", new, old),
     });
     errors

@@ -12,7 +12,7 @@ pub(crate) mod slice;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::look::{EditFields, Look, Repeats, bump_generation_if, same};
+use super::look::{EditFields, Look, Repeats, bump_generation_for};
 use super::pod::volume_check::driver_name;
 use super::{check, show};
 use crate::cel::DeviceSelector;
@@ -41,7 +41,7 @@ impl Strategy for DeviceClass {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.child("spec").copy_field("extendedResourceName", &old["spec"]);
-        bump_generation_if(!same(&object["spec"], &old["spec"]), object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

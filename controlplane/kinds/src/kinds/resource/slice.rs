@@ -10,7 +10,7 @@ use super::{
 use crate::cel::Version;
 use crate::field::FieldError;
 use crate::kind::Strategy;
-use crate::kinds::look::{EditFields, Look, bump_generation_if, same};
+use crate::kinds::look::{EditFields, Look, bump_generation_for};
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
 use crate::kinds::{check, show};
@@ -34,7 +34,7 @@ impl Strategy for ResourceSlice {
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         drop_disabled_fields(object);
-        bump_generation_if(!same(&object["spec"], &old["spec"]), object, old);
+        bump_generation_for("spec", object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -13,6 +13,7 @@ use crate::field::FieldError;
 use crate::kinds::look::{Look, Repeats};
 use crate::kinds::{check, golang};
 
+// Differs from Kubernetes: which no longer refuses this port. Load balancers here use the nodes' addresses.
 const KUBELET_PORT: i64 = 10250;
 const CLIENT_IP_SECONDS_MAX: i64 = 86400;
 
@@ -29,6 +30,9 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     errors.extend(check::labels("spec.selector", spec, "selector"));
     errors.extend(session_affinity(spec));
     errors.extend(cluster_ips(spec));
+    if errors.is_empty() {
+        errors.extend(single_stack(spec));
+    }
     for (index, ip) in spec.list("externalIPs").iter().enumerate() {
         let (path, ip) = (format!("spec.externalIPs[{index}]"), ip.as_str().unwrap_or(""));
         let wrong = check::ip(&path, ip);
@@ -232,6 +236,25 @@ fn families(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
+/// The cluster has a range of IPv4 addresses only. A headless service without a selector needs none.
+fn single_stack(spec: &Value) -> Vec<FieldError> {
+    if spec.text("type") == "ExternalName" || (is_headless(spec) && spec.size("selector") == 0) {
+        return Vec::new();
+    }
+    let mut errors = Vec::new();
+    if spec.text("ipFamilyPolicy") == "RequireDualStack" {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(check::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
+    }
+    for (index, family) in
+        spec.list("ipFamilies").iter().enumerate().filter(|(_, one)| *one == "IPv6")
+    {
+        let path = format!("spec.ipFamilies[{index}]");
+        errors.push(FieldError::invalid(path, family, "not configured on this cluster"));
+    }
+    errors
+}
+
 fn node_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
@@ -271,10 +294,10 @@ fn load_balancer(spec: &Value) -> Vec<FieldError> {
     let only = "may only be used when `type` is 'LoadBalancer'";
     let ranges = spec.list("loadBalancerSourceRanges");
     if !ranges.is_empty() && !balanced {
-        errors.push(FieldError::forbidden("spec.loadBalancerSourceRanges", only));
+        errors.push(FieldError::forbidden("spec.LoadBalancerSourceRanges", only));
     }
     for (index, range) in ranges.iter().enumerate() {
-        let path = format!("spec.loadBalancerSourceRanges[{index}]");
+        let path = format!("spec.LoadBalancerSourceRanges[{index}]");
         errors.extend(check::cidr(&path, range.as_str().unwrap_or("").trim()));
     }
     let path = "spec.allocateLoadBalancerNodePorts";
@@ -375,6 +398,12 @@ mod tests {
                 ],
             ),
             (
+                json!({"ports": one_port, "ipFamilyPolicy": "RequireDualStack"}),
+                vec![
+                    "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for dual-stack services",
+                ],
+            ),
+            (
                 json!({"ports": [{"port": 80, "nodePort": 30000}]}),
                 vec![
                     "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'",
@@ -421,7 +450,7 @@ mod tests {
             (
                 json!({"ports": one_port, "loadBalancerSourceRanges": ["10.0.0.0/8"]}),
                 vec![
-                    "spec.loadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'",
+                    "spec.LoadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'",
                 ],
             ),
             (

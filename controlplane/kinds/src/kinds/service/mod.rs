@@ -110,7 +110,7 @@ impl Strategy for Service {
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        super::check::dns1035_name(name, prefix)
+        super::check::label_name(name, prefix)
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -182,6 +182,15 @@ pub fn needs_node_ports(spec: &Value) -> bool {
     }
 }
 
+/// A load balancer that gets no new node ports keeps those that it has.
+fn may_have_node_ports(spec: &Value) -> bool {
+    matches!(spec.text("type"), "NodePort" | "LoadBalancer")
+}
+
+fn node_ports(spec: &Value) -> BTreeSet<i64> {
+    spec.list("ports").iter().filter_map(|port| port.int_opt("nodePort")).collect()
+}
+
 /// Whether the service gets a health check node port.
 pub fn needs_health_check_port(spec: &Value) -> bool {
     spec.text("type") == "LoadBalancer" && spec.text("externalTrafficPolicy") == "Local"
@@ -200,9 +209,13 @@ pub(crate) fn is_externally_accessible(spec: &Value) -> bool {
     }
 }
 
-/// The IP families of a service in a cluster that has IPv4 services.
+/// The IP families of a service in a cluster that has IPv4 services. An ExternalName has no families,
+/// and no policy for internal traffic.
 fn default_families(spec: &mut Value) {
     if !needs_cluster_ip(spec) {
+        if matches!(spec.text("internalTrafficPolicy"), "Cluster" | "Local") {
+            spec.drop_field("internalTrafficPolicy");
+        }
         return;
     }
     let selects = spec.size("selector") > 0;
@@ -260,9 +273,7 @@ fn drop_what_the_type_lost(spec: &mut Value, before: &Value) {
             spec.drop_field(field);
         }
     }
-    let node_ports =
-        |spec: &Value| spec.list("ports").iter().map(|one| one.int("nodePort")).collect::<Vec<_>>();
-    if lost(needs_node_ports, spec) && node_ports(spec) == node_ports(before) {
+    if lost(may_have_node_ports, spec) && node_ports(spec).is_subset(&node_ports(before)) {
         for port in spec.items_mut("ports") {
             port.drop_field("nodePort");
         }
@@ -272,7 +283,6 @@ fn drop_what_the_type_lost(spec: &mut Value, before: &Value) {
         (|spec| spec.text("type") == "LoadBalancer", "allocateLoadBalancerNodePorts"),
         (|spec| spec.text("type") == "LoadBalancer", "loadBalancerClass"),
         (is_externally_accessible, "externalTrafficPolicy"),
-        (needs_cluster_ip, "internalTrafficPolicy"),
     ] {
         if lost(needs, spec) && unchanged(spec, &[field]) {
             spec.drop_field(field);
@@ -296,9 +306,8 @@ fn keep_what_was_allocated(spec: &mut Value, before: &Value) {
         }
     }
     if needs_node_ports(before) && needs_node_ports(spec) {
-        let used: BTreeSet<i64> =
-            spec.list("ports").iter().map(|one| one.int("nodePort")).collect();
-        let key = |one: &Value| (one.int("port"), one.text("protocol").to_owned());
+        let used = node_ports(spec);
+        let key = |one: &Value| one.text("name").to_owned();
         let free: BTreeMap<_, &Value> = before
             .list("ports")
             .iter()
@@ -371,8 +380,9 @@ mod tests {
     #[test]
     fn a_replaced_service_keeps_its_addresses_and_ports() {
         let old = json!({"type": "NodePort", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"],
-            "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]});
-        let new = updated(&old, json!({"type": "NodePort", "ports": [{"port": 80}, {"port": 81}]}));
+            "ports": [{"name": "a", "port": 80, "protocol": "TCP", "nodePort": 30001}]});
+        let ports = json!([{"name": "a", "port": 8080}, {"name": "b", "port": 80}]);
+        let new = updated(&old, json!({"type": "NodePort", "ports": ports}));
         assert_eq!(new["clusterIPs"], json!(["10.0.0.1"]));
         assert_eq!(new["ports"][0]["nodePort"], 30001);
         assert_eq!(new["ports"][1].get("nodePort"), None);
@@ -416,5 +426,17 @@ mod tests {
         Service.prepare_create(&mut object);
         assert_eq!(object["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
         assert_eq!(object["spec"]["ipFamilyPolicy"], "RequireDualStack");
+    }
+
+    #[test]
+    fn node_ports_go_with_the_type_and_only_with_it() {
+        let port =
+            |name: &str, node_port: i64| json!({"name": name, "port": 80, "nodePort": node_port});
+        let old = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": true, "ports": [port("a", 30001), port("b", 30002)]});
+        let mut wish = old.clone();
+        wish["allocateLoadBalancerNodePorts"] = false.into();
+        assert_eq!(updated(&old, wish)["ports"][1]["nodePort"], 30002);
+        let fewer = updated(&old, json!({"type": "ClusterIP", "ports": [port("a", 30001)]}));
+        assert_eq!(fewer["ports"][0].get("nodePort"), None);
     }
 }

@@ -5,6 +5,7 @@
 
 use serde_json::Value;
 
+use super::needs_health_check_port;
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, same};
@@ -24,6 +25,13 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
         let class = spec.get_or_null("loadBalancerClass");
         let detail = "may not change once set";
         errors.push(FieldError::invalid("spec.loadBalancerClass", class, detail));
+    }
+    let port = "healthCheckNodePort";
+    if needs_health_check_port(spec)
+        && needs_health_check_port(before)
+        && spec.int(port) != before.int(port)
+    {
+        errors.push(FieldError::forbidden(format!("spec.{port}"), check::IMMUTABLE));
     }
     errors.extend(super::check::service(object));
     errors

@@ -168,7 +168,11 @@ fn value(wire: Wire<'_>, element: &Element, name: &str, depth: usize) -> Result<
 }
 
 fn raw_json(bytes: &[u8]) -> Result<Node, String> {
-    if bytes.is_empty() { Ok(Node::Null) } else { json::parse(bytes) }
+    if bytes.is_empty() {
+        return Ok(Node::Null);
+    }
+    // kube-apiserver stores raw JSON as it came, and its data must stay readable.
+    json::parse(String::from_utf8_lossy(bytes).as_bytes())
 }
 
 fn time(bytes: &[u8], name: &str, precision: Precision) -> Result<Node, String> {
@@ -178,7 +182,7 @@ fn time(bytes: &[u8], name: &str, precision: Precision) -> Result<Node, String> 
     let part = |number| last(bytes, number)?.map_or(Ok(0), |one| one.number(name));
     let seconds = part(1)? as i64;
     let nanos = if precision == Precision::Seconds { 0 } else { part(2)? as i32 };
-    let time = special::time_of_parts(seconds, nanos.clamp(0, 999_999_999));
+    let time = special::time_of_parts(seconds, nanos.clamp(0, 999_999_999))?;
     Ok(special::time_value(time, precision).into())
 }
 

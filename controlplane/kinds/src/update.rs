@@ -1,0 +1,88 @@
+//! Validation of updates, with ratcheting for what is already stored.
+//!
+//! An earlier release may have stored an object that today's rules refuse. Its finalizers must remain
+//! removable and its status writable, so an update is refused only for errors that it introduces.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use crate::field::FieldError;
+use crate::kind::Kind;
+
+impl Kind {
+    /// What is wrong with an update of the main resource, `metadata` apart.
+    pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        self.ratcheted(object, old, |object, old| self.rules().validate_update(object, old))
+    }
+
+    /// What is wrong with an update through `/status`.
+    pub fn status_update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        self.ratcheted(object, old, |object, old| self.rules().validate_status_update(object, old))
+    }
+
+    fn ratcheted(
+        &self,
+        object: &Value,
+        old: &Value,
+        validate: impl Fn(&Value, &Value) -> Vec<FieldError>,
+    ) -> Vec<FieldError> {
+        let errors = validate(object, old);
+        // Custom resources ratchet by their schema, and a transition rule may refuse what is unchanged.
+        if errors.is_empty() || self.custom.is_some() {
+            return errors;
+        }
+        // A default that is newer than the stored object is no change.
+        let [object, old] = [object, old].map(|one| {
+            let mut one = one.clone();
+            self.rules().default(&mut one);
+            one
+        });
+        let introduced = only_new(validate(&object, &old), || validate(&old, &old));
+        if introduced.is_empty() { introduced } else { only_new(errors, || validate(&old, &old)) }
+    }
+}
+
+/// The errors that the stored object did not have.
+pub(crate) fn only_new(
+    mut errors: Vec<FieldError>,
+    before: impl FnOnce() -> Vec<FieldError>,
+) -> Vec<FieldError> {
+    if !errors.is_empty() {
+        let known: HashSet<String> = before().iter().map(ToString::to_string).collect();
+        errors.retain(|error| !known.contains(&error.to_string()));
+    }
+    errors
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::catalogue::by_kind;
+
+    #[test]
+    fn a_stored_error_does_not_block_other_changes() {
+        let kind = by_kind("node.k8s.io", "v1", "RuntimeClass").unwrap();
+        let class = |cpu: &str, handler: &str| json!({"handler": handler, "overhead": {"podFixed": {"cpu": cpu}}});
+        let fields = |new, old| -> Vec<String> {
+            kind.update_errors(&new, &old).into_iter().map(|error| error.field).collect()
+        };
+        assert!(fields(class("-1", "h"), class("-1", "h")).is_empty());
+        assert_eq!(fields(class("-1", "other"), class("-1", "h")), ["handler"]);
+        assert_eq!(fields(class("-2", "h"), class("-1", "h")), ["overhead.limits[cpu]"]);
+        assert_eq!(fields(class("-1", "h"), class("1", "h")), ["overhead.limits[cpu]"]);
+    }
+
+    #[test]
+    fn a_newer_default_is_no_change() {
+        let kind = by_kind("", "v1", "PersistentVolumeClaim").unwrap();
+        let old = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {
+            "accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem",
+            "resources": {"requests": {"storage": "1500u"}}}});
+        let mut new = old.clone();
+        kind.rules().default(&mut new);
+        assert_eq!(new["spec"]["resources"]["requests"]["storage"], "2m");
+        assert_eq!(kind.update_errors(&new, &old), []);
+    }
+}
