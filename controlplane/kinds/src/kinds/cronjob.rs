@@ -61,6 +61,14 @@ impl Strategy for CronJob {
         rules(object)
     }
 
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        if old.is_some_and(|old| old["spec"] == object["spec"]) {
+            return Vec::new();
+        }
+        let spec = &object["spec"]["jobTemplate"]["spec"]["template"]["spec"];
+        super::pod::warning::spec(spec, "spec.jobTemplate.spec.template.spec")
+    }
+
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let (spec, status) = (object.get_or_null("spec"), object.get_or_null("status"));
         let last = status.get_or_null("lastScheduleTime");

@@ -138,6 +138,10 @@ impl Strategy for Job {
         field == "status.successful"
     }
 
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        pod::warning::with_template(object, old)
+    }
+
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let (spec, status) = (object.get_or_null("spec"), object.get_or_null("status"));
         let (names, images) = show::containers(spec["template"].get_or_null("spec"));

@@ -37,6 +37,13 @@ impl Strategy for PodTemplate {
         self.validate_create(object)
     }
 
+    fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
+        if old.is_some_and(|old| old["template"] == object["template"]) {
+            return Vec::new();
+        }
+        pod::warning::spec(&object["template"]["spec"], "template.spec")
+    }
+
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         let template = object.get_or_null("template");
         let (names, images) = show::containers(template.get_or_null("spec"));

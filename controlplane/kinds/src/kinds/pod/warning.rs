@@ -61,7 +61,8 @@ fn old_label(path: &str, key: &str) -> Option<String> {
     Some(format!("{path}: deprecated since {since}; use \"{new}\" instead"))
 }
 
-fn spec(spec: &Value, path: &str) -> Vec<String> {
+/// Warnings about a pod's spec, which stands at `path`.
+pub(crate) fn spec(spec: &Value, path: &str) -> Vec<String> {
     let mut all = Vec::new();
     for (key, _) in spec.entries("nodeSelector") {
         all.extend(old_label(&format!("{path}.nodeSelector[{key}]"), key));
@@ -73,6 +74,14 @@ fn spec(spec: &Value, path: &str) -> Vec<String> {
     for (index, volume) in spec.list("volumes").iter().enumerate() {
         if volume.has("gitRepo") {
             all.push(format!("{path}.volumes[{index}].gitRepo: deprecated in v1.11"));
+        }
+    }
+    for (list, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
+        let repeats = Repeats::by(spec.list(list), field);
+        for (index, one) in
+            spec.list(list).iter().enumerate().filter(|(index, _)| repeats.at(*index))
+        {
+            all.push(format!("{path}.{list}[{index}].{field}: duplicate {field} {}", one[field]));
         }
     }
     for (index, secret) in spec.list("imagePullSecrets").iter().enumerate() {
