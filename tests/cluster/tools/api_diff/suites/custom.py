@@ -288,10 +288,10 @@ def schemas_and_values(run: Run) -> None:
                 ),
             )
         ):
-            taken[f"v{i}"] = text, schema, values
-    for i, (key, (text, schema, values)) in enumerate(taken.items()):
+            taken[i] = text, schema, values
+    for i, (_, schema, _) in taken.items():
         run.both("POST", CRDS, definition(f"shape{i}s", wrap({"v": schema})))
-    for i, (key, (text, schema, values)) in enumerate(taken.items()):
+    for i, (text, _, values) in taken.items():
         run.served(f"/apis/example.com/v1/shape{i}s")
         for v in values:
             run.case(
