@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::equality::changed;
 use super::look::{EditFields, Look, Repeats};
 use super::show;
 use crate::field::FieldError;
@@ -41,15 +40,9 @@ impl Strategy for StorageClass {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
-        for field in ["parameters", "provisioner", "reclaimPolicy"] {
-            if changed(object, old, field) {
-                errors.push(FieldError::forbidden(
-                    field,
-                    &format!("updates to {field} are forbidden."),
-                ));
-            }
+        for field in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
+            errors.extend(check::unchanged(field, object, old));
         }
-        errors.extend(check::unchanged("volumeBindingMode", object, old));
         errors
     }
 
