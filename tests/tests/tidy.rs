@@ -122,6 +122,7 @@ fn crates_use_only_what_they_may() {
             "controlplane/ingress",
             vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"],
         ),
+        ("agent/network", vec!["kijabi-agent", "kijabi-apiserver", "kijabi-server", "kijabi-meta"]),
         ("agent/node", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"]),
     ];
     for (folder, banned) in may_not {

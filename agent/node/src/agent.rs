@@ -9,15 +9,19 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_network::balancers::Balancers;
+use kijabi_network::dns::Sockets;
+use kijabi_network::policies::Isolation;
+use kijabi_network::proxy::{DnsServer, Proxy};
+use kijabi_network::routes::Routes;
+use kijabi_network::services::Directory;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::api::Kube;
-use crate::balancers::Balancers;
 use crate::cgroups::Cgroups;
 use crate::components::{self, AGENT_LABEL};
 use crate::containerd::{self, Paths, network};
 use crate::devices::Devices;
-use crate::dns::Sockets;
 use crate::events::Recorder;
 use crate::eviction::{self, Orders};
 use crate::image::{access, import, pause, preload};
@@ -28,13 +32,9 @@ use crate::node::machine::{self, Machine};
 use crate::node::settings::Settings;
 use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
-use crate::policies::Isolation;
-use crate::proxy::{DnsServer, Proxy};
-use crate::routes::Routes;
 use crate::runtime::cri::{Cri, socket_path};
 use crate::runtime::{Runtime, Version};
 use crate::server::{Bound, rotate_logs};
-use crate::services::Directory;
 use crate::stats::Stats;
 use crate::volume::Volumes;
 use crate::volume::image::Mounter;
@@ -224,7 +224,7 @@ fn proxy(
         dns,
         dns_standbys,
         own,
-        paths,
+        names: paths.network(),
     })
 }
 
@@ -315,7 +315,7 @@ fn shared(
         orders: Orders::default(),
         isolation: config
             .owns_network()
-            .then(|| Isolation::new(&facts.name, paths, dns_service(config))),
+            .then(|| Isolation::new(&facts.name, &paths.network(), dns_service(config))),
     })
 }
 

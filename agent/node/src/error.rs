@@ -63,3 +63,15 @@ impl Error {
         move |source| Self::File { path, source }
     }
 }
+
+impl From<kijabi_network::Error> for Error {
+    fn from(error: kijabi_network::Error) -> Self {
+        use kijabi_network::Error as Network;
+        match error {
+            Network::Missing { program, hint } => Self::Missing { program, hint },
+            Network::File { path, source } => Self::File { path, source },
+            Network::Command { command, reason } => Self::Command { command, reason },
+            Network::Config(message) => Self::Config(message),
+        }
+    }
+}

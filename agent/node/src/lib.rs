@@ -6,14 +6,12 @@
 //! start; only [`teardown`] removes them.
 
 pub mod api;
-mod balancers;
 mod cgroups;
 mod command;
 pub mod components;
 pub mod containerd;
 mod csi;
 mod devices;
-mod dns;
 mod downward;
 mod dra;
 mod error;
@@ -22,19 +20,14 @@ pub mod eviction;
 pub mod hollow;
 pub mod image;
 pub mod limits;
-mod nft;
 pub mod node;
 pub mod packages;
 pub mod pod;
 mod pod_logs;
 mod pod_spec;
-pub mod policies;
-mod proxy;
 pub mod quantity;
-mod routes;
 pub mod runtime;
 pub mod server;
-mod services;
 mod static_pods;
 pub mod stats;
 mod time;
@@ -53,6 +46,8 @@ pub use cgroups::missing_controllers;
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;
+use kijabi_network::dns;
+pub use kijabi_network::policies;
 
 /// The version the Node reports as `kubeletVersion`.
 pub const KUBELET_VERSION: &str = "v1.36.2";

@@ -4,6 +4,11 @@
 
 use std::time::Duration;
 
+pub use kijabi_network::limits::{
+    AFFINITY_CLIENTS_MAX, AFFINITY_TIMEOUTS_MAX, DNS_CACHED_BYTES, DNS_CACHED_MAX,
+    DNS_CACHED_SECONDS, DNS_CONNECTIONS_MAX, DNS_WAITING_MAX, HEALTH_CONNECTIONS_MAX,
+};
+
 /// Pods a node takes (the kubelet's `maxPods`).
 pub const PODS_MAX: u32 = 110;
 /// How often the runtime is listed for changes (the kubelet's PLEG period).
@@ -84,22 +89,6 @@ pub const SERVER_STREAMS_MAX: usize = 512;
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Time for a client of the node server to send a request's headers.
 pub const HEADER_MAX: Duration = Duration::from_secs(30);
-/// Connections that all health check ports of services hold at one time.
-pub const HEALTH_CONNECTIONS_MAX: usize = 64;
-/// Pairs of a client and a service port whose endpoint the kernel remembers for session affinity.
-pub const AFFINITY_CLIENTS_MAX: usize = 1 << 20;
-/// Distinct session affinity timeouts; each is a rule that connections with affinity may pass.
-pub const AFFINITY_TIMEOUTS_MAX: usize = 64;
-/// Questions about names that wait for other servers at one time.
-pub const DNS_WAITING_MAX: usize = 1_000;
-/// TCP connections of clients that ask for names.
-pub const DNS_CONNECTIONS_MAX: usize = 256;
-/// Answers of other DNS servers that are kept.
-pub const DNS_CACHED_MAX: usize = 8_192;
-/// Largest one that is kept.
-pub const DNS_CACHED_BYTES: usize = 2_048;
-/// Longest time for which one is kept (CoreDNS' in a cluster of kubeadm).
-pub const DNS_CACHED_SECONDS: u32 = 30;
 /// CSI drivers of a node.
 pub const CSI_DRIVERS_MAX: usize = 100;
 /// Time for one call to a CSI driver (the kubelet's).

@@ -18,8 +18,8 @@ const COMPONENTS: [(&str, &[&str]); 6] = [
     ("kube-apiserver", &["kijabi_apiserver"]),
     ("kube-controller-manager", &["kijabi_controllers"]),
     ("kube-scheduler", &["kijabi_scheduler"]),
-    (PROXY, &["kijabi_agent::proxy"]),
-    (DNS, &["kijabi_agent::dns"]),
+    (PROXY, &["kijabi_network::proxy"]),
+    (DNS, &["kijabi_network::dns"]),
 ];
 
 static COMPONENT_LOGS: Mutex<Option<Logs>> = Mutex::new(None);

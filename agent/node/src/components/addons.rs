@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kijabi_network::proxy::Control;
 use kube::ResourceExt as _;
 use serde_json::json;
 use tokio::sync::watch;
@@ -20,7 +21,6 @@ use crate::pod::Shared;
 use crate::pod::plan::has_ended;
 use crate::pod::status::is_ready;
 use crate::pod_spec::app_containers;
-use crate::proxy::Control;
 use crate::time;
 
 const NAMESPACE: &str = "kube-system";

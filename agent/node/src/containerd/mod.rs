@@ -97,24 +97,29 @@ impl Paths {
         }
     }
 
+    /// The names of this agent's network devices, tables and files.
+    pub fn network(&self) -> kijabi_network::Names {
+        kijabi_network::Names { id: self.id.clone(), dir: self.data.join("cni") }
+    }
+
     /// The Linux bridge that joins this node's pods.
     pub fn bridge(&self) -> String {
-        format!("kj{}", self.id)
+        self.network().bridge()
     }
 
     /// The tunnel to nodes on other networks.
     pub fn tunnel(&self) -> String {
-        format!("kjt{}", self.id)
+        self.network().tunnel()
     }
 
     /// The device with the addresses of load balancers.
     pub fn balancers(&self) -> String {
-        format!("kjl{}", self.id)
+        self.network().balancers()
     }
 
     /// The nft table with this node's masquerading rule.
     pub fn nft_table(&self) -> String {
-        format!("kijabi-{}", self.id)
+        self.network().nft_table()
     }
 
     /// The cgroup that holds all pods of this node, as an absolute cgroup path.

@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
-use super::{Paths, network, running, stop};
+use super::{Paths, running, stop};
 use crate::Error;
 use crate::runtime::{Runtime as _, cri::Cri};
 
@@ -39,11 +39,11 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     for device in [paths.bridge(), paths.tunnel(), paths.balancers()] {
         remove_device(&device).await;
     }
-    crate::routes::remove().await;
+    kijabi_network::routes::remove().await;
     for removed in [
-        network::remove_masquerade(&paths).await,
-        crate::proxy::remove(&paths).await,
-        crate::policies::remove(&paths).await,
+        kijabi_network::bridge::remove_masquerade(&paths.network()).await,
+        kijabi_network::proxy::remove(&paths.network()).await,
+        kijabi_network::policies::remove(&paths.network()).await,
     ] {
         if let Err(error) = removed
             && containerd_was_here

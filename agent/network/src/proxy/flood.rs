@@ -16,7 +16,7 @@ use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 
 use super::{conntrack, kernel};
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 use crate::nft::nft;
 
 /// How often the number of entries is read.

@@ -41,7 +41,7 @@ use tokio::time::timeout;
 use self::message::{Request, is_failure, response};
 use self::quota::Quota;
 use self::upstream::Upstream;
-pub(crate) use self::upstream::resolv_conf_for_pods;
+pub use self::upstream::resolv_conf_for_pods;
 use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;
@@ -63,12 +63,13 @@ pub(crate) const STANDBY_PORT: u16 = 10_253;
 
 /// The sockets of the server.
 #[derive(Debug)]
-pub(crate) struct Sockets {
+pub struct Sockets {
     /// A response must come from the address that the query was sent to. The wildcard socket does
     /// that on the pod bridge; loopback and the node IP need their own.
     udp: Vec<UdpSocket>,
     tcp: TcpListener,
-    pub(crate) port: u16,
+    /// The port of all sockets.
+    pub port: u16,
 }
 
 /// Who answers.
@@ -84,7 +85,7 @@ struct Server {
 impl Sockets {
     /// Opens them at a port that stays the same over restarts, if nobody else has it: the kernel
     /// remembers where it sent a client's last question. `id` tells agents on one machine apart.
-    pub(crate) fn open(id: &str, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
+    pub fn open(id: &str, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
         let number = u32::from_str_radix(id.get(..8).unwrap_or_default(), 16).unwrap_or_default();
         let first = PORTS.start + (number % PORTS.len() as u32) as u16;
         (first..PORTS.end)
@@ -117,7 +118,7 @@ impl Sockets {
     }
 
     /// Answers until the shutdown. `service` is the address by which clients know the server.
-    pub(crate) fn serve(
+    pub fn serve(
         self,
         service: Ipv4Addr,
         client: kube::Client,

@@ -36,9 +36,8 @@ use tokio::sync::{Notify, watch};
 use self::plan::{Rules, World, plan};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
-use crate::Error;
-use crate::containerd::Paths;
 use crate::nft::nft;
+use crate::{Error, Names};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -74,11 +73,12 @@ pub struct Isolation {
 // === impl Isolation ===
 
 impl Isolation {
-    pub(crate) fn new(node: &str, paths: &Paths, dns: Option<Ipv4Addr>) -> Arc<Self> {
+    /// Enforces nothing until it [runs](Self::run). `dns` is the address of the cluster DNS.
+    pub fn new(node: &str, names: &Names, dns: Option<Ipv4Addr>) -> Arc<Self> {
         Arc::new(Self {
             node: node.to_owned(),
             started: clock::now(),
-            table: table_name(paths),
+            table: table_name(names),
             dns,
             policies: Cache::new(&[]),
             pods: Cache::new(&[]),
@@ -91,7 +91,7 @@ impl Isolation {
     }
 
     /// Returns once the rules of a pod are in force that has just been given this address.
-    pub(crate) async fn isolate(&self, pod: &Pod, address: &str) -> Result<(), String> {
+    pub async fn isolate(&self, pod: &Pod, address: &str) -> Result<(), String> {
         let Ok(address) = address.parse::<Ipv4Addr>() else { return Ok(()) };
         let known =
             tokio::time::timeout_at(self.started + RULES_WAIT_MAX, self.policies.wait_synced());
@@ -123,7 +123,7 @@ impl Isolation {
     }
 
     /// Keeps the table until the shutdown. It stays then: containers go on.
-    pub(crate) async fn run(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
+    pub async fn run(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
         let config = watcher::Config::default;
         let (this, api) = (self.clone(), kube::Api::all(client.clone()));
         self.policies.subscribe(move |_| this.wake.notify_one());
@@ -239,10 +239,10 @@ impl Isolation {
 }
 
 /// Removes the table, once no agent runs here any more.
-pub(crate) async fn remove(paths: &Paths) -> Result<(), Error> {
-    nft(&table::whole(&table_name(paths), &Rules::default())).await
+pub async fn remove(names: &Names) -> Result<(), Error> {
+    nft(&table::whole(&table_name(names), &Rules::default())).await
 }
 
-fn table_name(paths: &Paths) -> String {
-    format!("{}-policies", paths.nft_table())
+fn table_name(names: &Names) -> String {
+    format!("{}-policies", names.nft_table())
 }

@@ -27,8 +27,9 @@ const BY_ANNOUNCER: &str = "announcer";
 
 /// Services and endpoints of the whole cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Directory {
-    pub(crate) services: Arc<Cache<Service>>,
+pub struct Directory {
+    /// The Services.
+    pub services: Arc<Cache<Service>>,
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
 }
 
@@ -41,9 +42,15 @@ pub(crate) struct Changes {
 
 // === impl Directory ===
 
+impl Default for Directory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Directory {
     /// Empty, and nobody fills it.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let by_service: IndexFn<EndpointSlice> = service_as_text;
         let slices = Cache::new(&[(BY_SERVICE, by_service), (BY_ADDRESS, addresses_of_endpoints)]);
         let by_address: IndexFn<Service> = address_of;
@@ -52,7 +59,7 @@ impl Directory {
     }
 
     /// Keeps it up to date until the shutdown.
-    pub(crate) fn follow(&self, client: &kube::Client, shutdown: &Shutdown) {
+    pub fn follow(&self, client: &kube::Client, shutdown: &Shutdown) {
         let services = kube::Api::all(client.clone());
         let config = watcher::Config::default;
         let (cache, stop) = (self.services.clone(), shutdown.clone());

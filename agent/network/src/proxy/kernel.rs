@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::Names;
 use crate::command::command;
-use crate::containerd::Paths;
 
 const ROUTE_LOOPBACK: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
 const FILTER_BRIDGES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
@@ -17,8 +17,8 @@ const CONNTRACK_COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 const CONNTRACK_MAX: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
 
 /// Says that it was this agent who changed the setting.
-fn mark(paths: &Paths) -> PathBuf {
-    paths.data.join("cni/route_localnet")
+fn mark(names: &Names) -> PathBuf {
+    names.dir.join("route_localnet")
 }
 
 fn is_on(setting: &str) -> bool {
@@ -28,11 +28,11 @@ fn is_on(setting: &str) -> bool {
 /// Lets connections from loopback addresses be forwarded to pods.
 // Differs from Kubernetes: kube-proxy does this with iptables only. The node of a cluster on one
 // machine is known by 127.0.0.1.
-pub(super) fn route_loopback(paths: &Paths) {
+pub(super) fn route_loopback(names: &Names) {
     if is_on(ROUTE_LOOPBACK) {
         return;
     }
-    let mark = mark(paths);
+    let mark = mark(names);
     let folder = mark.parent().map_or(Ok(()), std::fs::create_dir_all);
     let set = folder
         .and_then(|()| std::fs::write(&mark, ""))
@@ -86,8 +86,8 @@ pub(super) fn size_conntrack() {
 }
 
 /// Gives back what this agent has changed for loopback addresses.
-pub(super) fn restore(paths: &Paths) {
-    let mark = mark(paths);
+pub(super) fn restore(names: &Names) {
+    let mark = mark(names);
     if mark.exists() && std::fs::write(ROUTE_LOOPBACK, "0").is_ok() {
         let _ = std::fs::remove_file(mark);
     }

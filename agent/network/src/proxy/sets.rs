@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 use super::pools::PoolId;
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 
 const PORT: &str = "meta l4proto . th dport";
 const PORT_TYPE: &str = "inet_proto . inet_service";

@@ -15,16 +15,16 @@ const HEARTBEATS_MISSED_MAX: u32 = 3;
 
 /// Where this node's DNS server is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DnsServer {
+pub struct DnsServer {
     /// The address of the Service `kube-dns`.
-    pub(crate) service: Ipv4Addr,
+    pub service: Ipv4Addr,
     /// The port of its sockets.
-    pub(crate) port: u16,
+    pub port: u16,
     /// Where queries are sent. `None` is the address of the interface they arrive at, which some CNI
     /// plugins leave without one.
-    pub(crate) address: Option<Ipv4Addr>,
+    pub address: Option<Ipv4Addr>,
     /// Where it takes other nodes' queries.
-    pub(crate) standby: Option<Ipv4Addr>,
+    pub standby: Option<Ipv4Addr>,
 }
 
 // === impl DnsServer ===

@@ -15,7 +15,7 @@ use kijabi_client::{ANNOUNCED_BY, Key};
 use super::endpoints::{Place, Targets, targets};
 use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 use crate::dns::STANDBY_PORT;
 
 /// What the table has for one service.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::dns::DnsServer;
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 
 /// What of the table does not depend on services.
 #[derive(Clone, Debug, PartialEq, Eq)]

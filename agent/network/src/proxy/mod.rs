@@ -46,17 +46,16 @@ use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher;
 use tokio::sync::{Notify, oneshot, watch};
 
-pub(crate) use self::dns::DnsServer;
+pub use self::dns::DnsServer;
 use self::endpoints::Place;
 use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
 use self::table::{Table, TableDiff};
-use crate::Error;
-use crate::containerd::Paths;
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 use crate::nft::nft;
 use crate::services::{Changes, Directory};
+use crate::{Error, Names};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -66,29 +65,36 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What the proxy of one node needs.
-pub(crate) struct Proxy {
-    pub(crate) node: String,
-    pub(crate) paths: Paths,
-    pub(crate) client: kube::Client,
-    pub(crate) directory: Directory,
-    /// All pods' range, and that of this node's.
-    pub(crate) cluster: Option<Cidr>,
-    pub(crate) own: Option<Cidr>,
-    pub(crate) dns: Option<DnsServer>,
+pub struct Proxy {
+    /// The name of the Node.
+    pub node: String,
+    /// The names of the table and of this node's devices.
+    pub names: Names,
+    /// The API.
+    pub client: kube::Client,
+    /// The Services and their endpoints.
+    pub directory: Directory,
+    /// The range of all pods.
+    pub cluster: Option<Cidr>,
+    /// The range of this node's pods on the built-in network.
+    pub own: Option<Cidr>,
+    /// This node's DNS server.
+    pub dns: Option<DnsServer>,
     /// Other nodes that answer DNS queries while this agent does not.
-    pub(crate) dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
+    pub dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
     /// The port of `/healthz` and `/livez`.
-    pub(crate) health_port: Option<u16>,
-    pub(crate) control: Arc<Control>,
+    pub health_port: Option<u16>,
+    /// How the agent follows and restarts the proxy.
+    pub control: Arc<Control>,
 }
 
 /// How the node's `kube-proxy` pod follows and restarts the proxy.
 #[derive(Default)]
-pub(crate) struct Control {
+pub struct Control {
     /// Whether the kernel accepted the last transaction.
-    pub(crate) is_synced: watch::Sender<bool>,
+    pub is_synced: watch::Sender<bool>,
     /// Has the whole table written anew.
-    pub(crate) resync: Notify,
+    pub resync: Notify,
 }
 
 /// What the kernel has been told.
@@ -105,13 +111,13 @@ struct State {
 impl Proxy {
     /// Keeps the table until the shutdown. It stays then: containers go on. `ready` is told once the
     /// table is there.
-    pub(crate) async fn run(mut self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
+    pub async fn run(mut self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.wait() => {}
             () = self.keep_table(ready, &shutdown) => {}
         }
         if self.dns.is_some()
-            && let Err(error) = nft(&dns::handover(&table_name(&self.paths))).await
+            && let Err(error) = nft(&dns::handover(&table_name(&self.names))).await
         {
             tracing::debug!(%error, "cannot hand DNS queries over to other nodes");
         }
@@ -155,7 +161,7 @@ impl Proxy {
                     if let Some(ready) = ready.take() {
                         kernel::enable_forwarding();
                         kernel::size_conntrack();
-                        kernel::route_loopback(&self.paths);
+                        kernel::route_loopback(&self.names);
                         // Nobody may wait for it any more.
                         let _ = ready.send(());
                     }
@@ -217,9 +223,9 @@ impl Proxy {
 
     async fn frame(&self) -> Frame {
         Frame {
-            table: table_name(&self.paths),
-            bridge: self.paths.bridge(),
-            tunnel: self.paths.tunnel(),
+            table: table_name(&self.names),
+            bridge: self.names.bridge(),
+            tunnel: self.names.tunnel(),
             cluster: self.cluster.or(self.own),
             own: self.own,
             bridge_is_filtered: kernel::filter_bridges().await,
@@ -295,15 +301,15 @@ impl State {
 }
 
 /// Removes the table and what was changed for it, once no agent runs here any more.
-pub(crate) async fn remove(paths: &Paths) -> Result<(), Error> {
-    kernel::restore(paths);
-    let table = table_name(paths);
+pub async fn remove(names: &Names) -> Result<(), Error> {
+    kernel::restore(names);
+    let table = table_name(names);
     // Adding first makes the deletion succeed whether or not the table was there.
     nft(&format!("add table ip {table}\ndelete table ip {table}\n")).await
 }
 
-fn table_name(paths: &Paths) -> String {
-    format!("{}-services", paths.nft_table())
+fn table_name(names: &Names) -> String {
+    format!("{}-services", names.nft_table())
 }
 
 async fn is_there(table: &str) -> bool {

@@ -32,18 +32,20 @@ const DISCARD: u16 = 9;
 
 /// The addresses of one node.
 #[derive(Debug)]
-pub(crate) struct Balancers {
-    pub(crate) node: String,
+pub struct Balancers {
+    /// The name of the Node.
+    pub node: String,
     /// The name of the device; it is made when it is needed.
-    pub(crate) device: String,
-    pub(crate) directory: Directory,
+    pub device: String,
+    /// The Services.
+    pub directory: Directory,
 }
 
 // === impl Balancers ===
 
 impl Balancers {
     /// Keeps the addresses until the shutdown. They stay for a moment then, as connections do.
-    pub(crate) async fn run(self, shutdown: Shutdown) {
+    pub async fn run(self, shutdown: Shutdown) {
         let changes = self.directory.changes();
         tokio::select! {
             () = shutdown.wait() => return,

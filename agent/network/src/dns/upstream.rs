@@ -133,7 +133,7 @@ impl Upstream {
 
 /// The node's resolv.conf as pods inherit it. They cannot reach systemd-resolved's stub on the node's
 /// loopback, so they get the servers behind it, as kubeadm arranges.
-pub(crate) fn resolv_conf_for_pods() -> String {
+pub fn resolv_conf_for_pods() -> String {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     if servers_in(&text, Ipv4Addr::UNSPECIFIED).iter().all(|server| server.ip().is_loopback()) {
         return std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(text);

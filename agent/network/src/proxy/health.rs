@@ -44,7 +44,7 @@ impl Health {
     }
 
     pub(super) fn sync_succeeded(&mut self) {
-        (self.pending_since, self.last_updated) = (None, Some(crate::time::now()));
+        (self.pending_since, self.last_updated) = (None, Some(now()));
     }
 
     fn is_healthy(&self) -> bool {
@@ -54,7 +54,7 @@ impl Health {
     fn answer(&self, path: &str) -> Response<Full<Bytes>> {
         let mut body = serde_json::json!({
             "lastUpdated": self.last_updated.unwrap_or_default().to_string(),
-            "currentTime": crate::time::now().to_string(),
+            "currentTime": now().to_string(),
             "healthy": self.is_healthy(),
         });
         match path {
@@ -185,4 +185,8 @@ fn json_response(is_ok: bool, body: &serde_json::Value) -> Response<Full<Bytes>>
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
     response.body(Full::from(body.to_string())).expect("the headers are well-formed")
+}
+
+fn now() -> jiff::Timestamp {
+    jiff::Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64).unwrap_or_default()
 }

@@ -14,11 +14,11 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::core::{Selector, SelectorExt as _};
+use sha2::{Digest as _, Sha256};
 
 use super::seen::{Member, protocol};
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 use crate::dns::STANDBY_PORT;
-use crate::image::hex_sha256;
 
 /// Which way a connection goes, seen from the pod that a policy is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -373,5 +373,5 @@ fn peer_id(namespace: &str, peer: &NetworkPolicyPeer) -> String {
 }
 
 fn digest(text: &str) -> String {
-    hex_sha256(text.as_bytes())[..24].to_owned()
+    format!("{:x}", Sha256::digest(text))[..24].to_owned()
 }

@@ -18,8 +18,8 @@ use tokio::sync::watch;
 
 use self::plan::{Peer, Way};
 use crate::Error;
+use crate::bridge::Cidr;
 use crate::command::command;
-use crate::containerd::network::Cidr;
 
 /// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
 const PROTOCOL: u8 = 75;
@@ -33,21 +33,24 @@ const AGAIN_EVERY: Duration = Duration::from_secs(60);
 
 /// One node's place among the others.
 #[derive(Clone, Debug)]
-pub(crate) struct Routes {
-    pub(crate) node: String,
-    pub(crate) address: Ipv4Addr,
+pub struct Routes {
+    /// The name of the Node.
+    pub node: String,
+    /// Its address.
+    pub address: Ipv4Addr,
     /// The pods of this node.
-    pub(crate) pods: Cidr,
-    pub(crate) device: String,
+    pub pods: Cidr,
+    /// The name of the tunnel device.
+    pub device: String,
     /// Is told which other nodes can answer DNS queries in place of this one.
-    pub(crate) dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
+    pub dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
 }
 
 // === impl Routes ===
 
 impl Routes {
     /// Keeps the routes until the shutdown. They stay then: containers go on.
-    pub(crate) async fn run(self, client: kube::Client, shutdown: Shutdown) {
+    pub async fn run(self, client: kube::Client, shutdown: Shutdown) {
         let (nodes, writer) = reflector::store::<Node>();
         let watch = watcher(kube::Api::all(client), watcher::Config::default());
         // What routes need not: most of a Node.
@@ -140,7 +143,7 @@ impl Routes {
 }
 
 /// Removes the routes, once no agent runs here any more.
-pub(crate) async fn remove() {
+pub async fn remove() {
     let _ = batch("ip", &format!("route flush proto {PROTOCOL}\n")).await;
 }
 

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::Node;
 
-use crate::containerd::network::Cidr;
+use crate::bridge::Cidr;
 
 /// Nodes that answer DNS queries in place of one.
 const DNS_STANDBYS: usize = 2;
