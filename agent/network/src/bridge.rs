@@ -5,56 +5,19 @@
 //! containerd, give and take their addresses. A newcomer's trap: containerd reports NetworkReady
 //! only once a CNI file exists, and it sees a new one by itself.
 
-use std::net::Ipv4Addr;
-
+use ipnet::Ipv4Net;
 use serde_json::json;
 
 use crate::nft::nft;
 use crate::{Error, Names};
 
-/// An IPv4 range in CIDR notation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cidr {
-    /// Its first address.
-    pub network: Ipv4Addr,
-    /// The length of its prefix.
-    pub prefix: u8,
-}
-
-impl std::str::FromStr for Cidr {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let bad = || Error::Config(format!("{text:?} is not an IPv4 range such as 172.16.0.0/24"));
-        let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let address: Ipv4Addr = address.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().ok().filter(|bits| *bits <= 32).ok_or_else(bad)?;
-        let mask = u32::MAX.checked_shl(32 - u32::from(prefix)).unwrap_or(0);
-        Ok(Self { network: Ipv4Addr::from(u32::from(address) & mask), prefix })
-    }
-}
-
-impl Cidr {
-    /// Its last address.
-    pub fn last(self) -> Ipv4Addr {
-        self.network | Ipv4Addr::from(u32::MAX.checked_shr(self.prefix.into()).unwrap_or(0))
-    }
-
-    /// Whether the address is in the range.
-    pub fn contains(self, address: Ipv4Addr) -> bool {
-        (self.network..=self.last()).contains(&address)
-    }
-}
-
-impl std::fmt::Display for Cidr {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.network, self.prefix)
-    }
-}
-
 /// Writes the CNI configuration for the pod range and installs the masquerading rule.
-pub async fn configure(names: &Names, pods: Cidr, cluster: Option<Cidr>) -> Result<(), Error> {
-    if pods.prefix > 30 {
+pub async fn configure(
+    names: &Names,
+    pods: Ipv4Net,
+    cluster: Option<Ipv4Net>,
+) -> Result<(), Error> {
+    if pods.prefix_len() > 30 {
         return Err(Error::Config(format!("the pod range {pods} has no room for a pod")));
     }
     let file = names.cni_conf().join("10-kijabi.conflist");
@@ -69,7 +32,7 @@ pub async fn configure(names: &Names, pods: Cidr, cluster: Option<Cidr>) -> Resu
     masquerade(names, pods, cluster).await
 }
 
-fn conflist(names: &Names, pods: Cidr) -> serde_json::Value {
+fn conflist(names: &Names, pods: Ipv4Net) -> serde_json::Value {
     json!({
         "cniVersion": "0.4.0",
         "name": format!("kijabi-{}", names.id),
@@ -93,7 +56,7 @@ fn conflist(names: &Names, pods: Cidr) -> serde_json::Value {
 }
 
 /// One rule for the whole node, instead of one iptables chain a pod as the plugin's `ipMasq` makes.
-async fn masquerade(names: &Names, pods: Cidr, cluster: Option<Cidr>) -> Result<(), Error> {
+async fn masquerade(names: &Names, pods: Ipv4Net, cluster: Option<Ipv4Net>) -> Result<(), Error> {
     let table = names.nft_table();
     let inside = cluster.unwrap_or(pods);
     let bridge = names.bridge();
@@ -137,29 +100,4 @@ pub async fn remove_masquerade(names: &Names) -> Result<(), Error> {
         nft(&format!("add table ip6 {table}\ndelete table ip6 {table}\n")).await?;
     }
     nft(&format!("add table ip {table}\ndelete table ip {table}\n")).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_are_read_and_cut_to_their_prefix() {
-        let cases = [
-            ("172.16.3.7/24", Some("172.16.3.0/24")),
-            ("10.0.0.0/8", Some("10.0.0.0/8")),
-            ("1.2.3.4/0", Some("0.0.0.0/0")),
-            ("1.2.3.4/32", Some("1.2.3.4/32")),
-            ("1.2.3.4/33", None),
-            ("1.2.3.4", None),
-            ("fd00::/64", None),
-        ];
-        for (text, wanted) in cases {
-            let read = text.parse::<Cidr>().ok().map(|cidr| cidr.to_string());
-            assert_eq!(read.as_deref(), wanted, "{text}");
-        }
-        let range: Cidr = "172.16.3.0/24".parse().unwrap();
-        assert!(range.contains(Ipv4Addr::new(172, 16, 3, 255)));
-        assert!(!range.contains(Ipv4Addr::new(172, 16, 4, 0)));
-    }
 }

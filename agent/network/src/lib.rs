@@ -5,6 +5,7 @@
 
 pub mod balancers;
 pub mod bridge;
+pub mod cidr;
 pub mod command;
 pub mod dns;
 mod error;
@@ -17,4 +18,5 @@ pub mod routes;
 pub mod services;
 
 pub use error::Error;
+pub use ipnet::Ipv4Net;
 pub use names::Names;

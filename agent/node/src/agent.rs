@@ -10,6 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_network::balancers::Balancers;
+use kijabi_network::cidr;
 use kijabi_network::dns::Sockets;
 use kijabi_network::policies::Isolation;
 use kijabi_network::proxy::{DnsServer, Proxy};
@@ -218,7 +219,7 @@ fn proxy(
         node: config.node_name.clone(),
         client: config.client.clone(),
         directory: directory.clone(),
-        cluster: config.cluster_cidr.as_deref().map(str::parse).transpose()?,
+        cluster: config.cluster_cidr.as_deref().map(cidr::parse).transpose()?,
         health_port: config.proxy_health_port,
         control: Arc::default(),
         dns,
@@ -272,7 +273,7 @@ fn dns_server(
                 directory.clone(),
                 shutdown,
             );
-            Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network) })
+            Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network()) })
         }
         Err(error) => {
             tracing::error!(%error, "this node does not answer for the cluster's names");
@@ -346,10 +347,10 @@ async fn network(
     shutdown: &Shutdown,
 ) -> Result<Option<network::Cidr>, Error> {
     let nodes: kube::Api<Node> = kube::Api::all(config.client.clone());
-    let cluster = config.cluster_cidr.as_deref().map(str::parse).transpose()?;
+    let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
     loop {
-        if let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()) {
-            let pods = cidr.parse()?;
+        if let Some(range) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()) {
+            let pods = cidr::parse(range)?;
             network::configure(paths, pods, cluster).await?;
             return Ok(Some(pods));
         }

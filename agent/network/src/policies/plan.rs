@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
@@ -17,7 +18,7 @@ use kube::core::{Selector, SelectorExt as _};
 use sha2::{Digest as _, Sha256};
 
 use super::seen::{Member, protocol};
-use crate::bridge::Cidr;
+use crate::cidr;
 use crate::dns::STANDBY_PORT;
 
 /// Which way a connection goes, seen from the pod that a policy is about.
@@ -341,14 +342,14 @@ impl Writer<'_> {
 }
 
 /// An IPv4 block: the range, and what is not meant of it.
-fn ranges(block: &IPBlock) -> Option<(Cidr, Vec<Cidr>)> {
-    let except = block.except.iter().flatten().filter_map(|it| it.parse().ok()).collect();
-    Some((block.cidr.parse().ok()?, except))
+fn ranges(block: &IPBlock) -> Option<(Ipv4Net, Vec<Ipv4Net>)> {
+    let except = block.except.iter().flatten().filter_map(|it| cidr::parse(it).ok()).collect();
+    Some((cidr::parse(&block.cidr).ok()?, except))
 }
 
 fn covers(block: &IPBlock, address: Ipv4Addr) -> bool {
     ranges(block).is_some_and(|(range, except)| {
-        range.contains(address) && !except.iter().any(|it| it.contains(address))
+        range.contains(&address) && !except.iter().any(|it| it.contains(&address))
     })
 }
 

@@ -12,11 +12,11 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 
 use super::{conntrack, kernel};
-use crate::bridge::Cidr;
 use crate::nft::nft;
 
 /// How often the number of entries is read.
@@ -27,7 +27,7 @@ const COUNT_EVERY: Duration = Duration::from_secs(10);
 const REFUSAL_SECONDS: u32 = 60;
 
 /// Maintains the set `flooding` of `table` for the clients in `pods`.
-pub(super) async fn run(table: String, pods: Cidr) {
+pub(super) async fn run(table: String, pods: Ipv4Net) {
     let mut refused = Vec::new();
     // The time and the size of the last count.
     let mut counted: Option<(Instant, usize)> = None;
@@ -66,10 +66,14 @@ pub(super) async fn run(table: String, pods: Cidr) {
     }
 }
 
-fn over_their_share(clients: &BTreeMap<Ipv4Addr, usize>, max: usize, pods: Cidr) -> Vec<Ipv4Addr> {
+fn over_their_share(
+    clients: &BTreeMap<Ipv4Addr, usize>,
+    max: usize,
+    pods: Ipv4Net,
+) -> Vec<Ipv4Addr> {
     let free = max.saturating_sub(clients.values().sum());
     let share = (2 * free).max(max / 64);
-    let over = clients.iter().filter(|(client, held)| **held > share && pods.contains(**client));
+    let over = clients.iter().filter(|(client, held)| **held > share && pods.contains(*client));
     over.map(|(client, _)| *client).collect()
 }
 

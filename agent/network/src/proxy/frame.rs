@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use ipnet::Ipv4Net;
+
 use super::dns::DnsServer;
-use crate::bridge::Cidr;
 
 /// What of the table does not depend on services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,8 +15,8 @@ pub(super) struct Frame {
     pub(super) bridge: String,
     pub(super) tunnel: String,
     /// All pods' range, and that of this node.
-    pub(super) cluster: Option<Cidr>,
-    pub(super) own: Option<Cidr>,
+    pub(super) cluster: Option<Ipv4Net>,
+    pub(super) own: Option<Ipv4Net>,
     /// Whether packets between pods of this node pass the kernel's tables, which then translate the
     /// answers back.
     pub(super) bridge_is_filtered: bool,
@@ -100,7 +101,7 @@ impl Frame {
             "ct status dnat ip saddr . ip daddr @hairpins masquerade fully-random\n\
              ct status dnat ip saddr 127.0.0.0/8 ip daddr != 127.0.0.0/8 masquerade fully-random\n",
         );
-        let not = |what: &str, range: Option<Cidr>| {
+        let not = |what: &str, range: Option<Ipv4Net>| {
             range.map_or_else(String::new, |range| format!("ip {what} != {range} "))
         };
         let from_outside = not("saddr", self.cluster);

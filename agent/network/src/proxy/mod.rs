@@ -38,6 +38,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_client::Key;
 use kijabi_client::cache::{Cache, spawn_watch};
@@ -52,7 +53,6 @@ use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
 use self::table::{Table, TableDiff};
-use crate::bridge::Cidr;
 use crate::nft::nft;
 use crate::services::{Changes, Directory};
 use crate::{Error, Names};
@@ -75,9 +75,9 @@ pub struct Proxy {
     /// The Services and their endpoints.
     pub directory: Directory,
     /// The range of all pods.
-    pub cluster: Option<Cidr>,
+    pub cluster: Option<Ipv4Net>,
     /// The range of this node's pods on the built-in network.
-    pub own: Option<Cidr>,
+    pub own: Option<Ipv4Net>,
     /// This node's DNS server.
     pub dns: Option<DnsServer>,
     /// Other nodes that answer DNS queries while this agent does not.

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::{ANNOUNCED_BY, Key};
@@ -15,7 +16,7 @@ use kijabi_client::{ANNOUNCED_BY, Key};
 use super::endpoints::{Place, Targets, targets};
 use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
-use crate::bridge::Cidr;
+use crate::cidr;
 use crate::dns::STANDBY_PORT;
 
 /// What the table has for one service.
@@ -53,7 +54,7 @@ pub(super) type Front = (Option<Ipv4Addr>, u16);
 pub(super) struct Around {
     pub(super) place: Place,
     /// All pods' range.
-    pub(super) cluster: Option<Cidr>,
+    pub(super) cluster: Option<Ipv4Net>,
 }
 
 /// One port of a service, while its rules are written.
@@ -180,7 +181,7 @@ impl Port<'_> {
     /// What the sets have to know of the endpoints.
     fn endpoints(&self, rules: &mut Rules) {
         for target in self.targets.all.iter().chain(&self.targets.local) {
-            let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(*target.ip()));
+            let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(target.ip()));
             if !is_pod {
                 let key = self.key(Some(*target.ip()), target.port());
                 rules.elements.insert((Group::Outside, key), Entry::Member);
@@ -239,7 +240,7 @@ impl Port<'_> {
         let ranges = spec.load_balancer_source_ranges.as_ref().filter(|it| !it.is_empty());
         let Some(ranges) = ranges else { return };
         let sources =
-            Entry::Sources(ranges.iter().filter_map(|it| it.trim().parse().ok()).collect());
+            Entry::Sources(ranges.iter().filter_map(|it| cidr::parse(it.trim()).ok()).collect());
         for address in balancers {
             let key = self.key(Some(*address), self.number);
             rules.elements.insert((Group::Guarded, key), sources.clone());

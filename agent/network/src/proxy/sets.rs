@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
+
 use super::pools::PoolId;
-use crate::bridge::Cidr;
 
 const PORT: &str = "meta l4proto . th dport";
 const PORT_TYPE: &str = "inet_proto . inet_service";
@@ -58,7 +59,7 @@ pub(super) enum Entry<P> {
     Drop,
     Refuse,
     /// Connections from anywhere else are dropped.
-    Sources(BTreeSet<Cidr>),
+    Sources(BTreeSet<Ipv4Net>),
 }
 
 /// Elements that were touched, each with its text before and now.
@@ -119,7 +120,7 @@ impl Group {
             Entry::Refuse => [member("-refused")].into(),
             Entry::Sources(ranges) => {
                 let allowed = ranges.iter().map(|range| {
-                    let key = format!("{key} . {} . {}", range.network, range.last());
+                    let key = format!("{key} . {} . {}", range.network(), range.broadcast());
                     (("allowed-sources".to_owned(), key), String::new())
                 });
                 allowed.chain([member("")]).collect()
@@ -160,7 +161,7 @@ impl Group {
 }
 
 /// Declares the services' groups inside a table's block. `cluster` is the range of all pods.
-pub(super) fn declare(cluster: Option<Cidr>, text: &mut String) {
+pub(super) fn declare(cluster: Option<Ipv4Net>, text: &mut String) {
     let (kind, key) = (format!("ipv4_addr . {PORT_TYPE}"), format!("ip daddr . {PORT}"));
     // Pods and the node itself are no clients whose address could be lost.
     let is_no_pod = cluster.map_or_else(String::new, |pods| format!("ip saddr != {pods} "));
@@ -181,7 +182,7 @@ pub(super) fn declare(cluster: Option<Cidr>, text: &mut String) {
     // A range is its first and last address, looked up for each prefix length. A set of intervals
     // would need one rule, but both `nft` and the kernel copy all of it for each change.
     for prefix in 0..=32 {
-        let hosts = Cidr { network: Ipv4Addr::UNSPECIFIED, prefix }.last();
+        let hosts = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, prefix).hostmask();
         let range = format!("ip saddr & {} . ip saddr | {hosts}", !hosts);
         let _ = writeln!(text, "{key} . {range} @allowed-sources return");
     }

@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::tasks::Shutdown;
 use kube::runtime::{WatchStreamExt as _, reflector, watcher};
@@ -18,7 +19,6 @@ use tokio::sync::watch;
 
 use self::plan::{Peer, Way};
 use crate::Error;
-use crate::bridge::Cidr;
 use crate::command::command;
 
 /// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
@@ -39,7 +39,7 @@ pub struct Routes {
     /// Its address.
     pub address: Ipv4Addr,
     /// The pods of this node.
-    pub pods: Cidr,
+    pub pods: Ipv4Net,
     /// The name of the tunnel device.
     pub device: String,
     /// Is told which other nodes can answer DNS queries in place of this one.
@@ -99,7 +99,7 @@ impl Routes {
         }
     }
 
-    async fn set(&self, wanted: &BTreeMap<Ipv4Addr, (Cidr, Ipv4Addr)>) -> Result<(), Error> {
+    async fn set(&self, wanted: &BTreeMap<Ipv4Addr, (Ipv4Net, Ipv4Addr)>) -> Result<(), Error> {
         let mut peers = Vec::new();
         for (pods, address) in wanted.values() {
             match way_to(*address).await {
@@ -116,7 +116,7 @@ impl Routes {
         batch("bridge", &forwards).await?;
         let mut routes: String =
             peers.iter().map(|peer| plan::add(peer, &self.device, PROTOCOL)).collect();
-        let gone = own_routes().await?.into_iter().filter(|it| !wanted.contains_key(&it.network));
+        let gone = own_routes().await?.into_iter().filter(|it| !wanted.contains_key(&it.network()));
         routes.extend(gone.map(|pods| format!("route del {pods} proto {PROTOCOL}\n")));
         batch("ip", &routes).await
     }
@@ -127,7 +127,7 @@ impl Routes {
             return Ok(());
         }
         let (address, hardware) = (self.address, plan::hardware_address(self.address));
-        let own = self.pods.network;
+        let own = self.pods.network();
         // The kernel takes the tunnel's own header off what fits into a packet.
         batch(
             "ip",
@@ -154,7 +154,7 @@ async fn way_to(address: Ipv4Addr) -> Result<Way, Error> {
 }
 
 /// The ranges that this agent has set routes for.
-async fn own_routes() -> Result<Vec<Cidr>, Error> {
+async fn own_routes() -> Result<Vec<Ipv4Net>, Error> {
     let answer = ip_json(&["route", "show", "proto", &PROTOCOL.to_string()]).await?;
     let routes = answer.as_array().into_iter().flatten();
     Ok(routes.filter_map(|route| route["dst"].as_str()?.parse().ok()).collect())

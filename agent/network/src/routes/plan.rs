@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::bridge::Cidr;
+use crate::cidr;
 
 /// Nodes that answer DNS queries in place of one.
 const DNS_STANDBYS: usize = 2;
@@ -26,7 +27,7 @@ pub(super) enum Way {
 /// The pods of another node and the address behind which they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
-    pub(super) pods: Cidr,
+    pub(super) pods: Ipv4Net,
     pub(super) address: Ipv4Addr,
     pub(super) way: Way,
 }
@@ -35,15 +36,15 @@ pub(super) struct Peer {
 pub(super) fn peers<'a>(
     own_name: &str,
     nodes: impl IntoIterator<Item = &'a Node>,
-) -> BTreeMap<Ipv4Addr, (Cidr, Ipv4Addr)> {
+) -> BTreeMap<Ipv4Addr, (Ipv4Net, Ipv4Addr)> {
     let others = nodes.into_iter().filter(|node| node.metadata.name.as_deref() != Some(own_name));
     let found = others.filter_map(|node| {
-        let pods: Cidr = node.spec.as_ref()?.pod_cidr.as_ref()?.parse().ok()?;
+        let pods = cidr::parse(node.spec.as_ref()?.pod_cidr.as_ref()?).ok()?;
         let mut addresses = node.status.as_ref()?.addresses.iter().flatten();
         let address = addresses.find(|address| address.type_ == "InternalIP")?;
         let address: Ipv4Addr = address.address.parse().ok()?;
         // Simulated nodes are at loopback: nobody is there.
-        (!address.is_loopback()).then_some((pods.network, (pods, address)))
+        (!address.is_loopback()).then_some((pods.network(), (pods, address)))
     });
     found.collect()
 }
@@ -52,7 +53,7 @@ pub(super) fn peers<'a>(
 /// next ready ones by pod CIDR, so that each node stands by for as many as any other.
 pub(super) fn dns_standbys<'a>(
     own_name: &str,
-    own: Cidr,
+    own: Ipv4Net,
     nodes: impl IntoIterator<Item = &'a Node>,
 ) -> Vec<Ipv4Addr> {
     let is_ready = |node: &&Node| {
@@ -60,7 +61,7 @@ pub(super) fn dns_standbys<'a>(
         !taints.any(|it| NOT_READY_TAINTS.contains(&it.key.as_str()))
     };
     let ready = peers(own_name, nodes.into_iter().filter(is_ready));
-    let in_turn = ready.range(own.network..).chain(ready.range(..own.network));
+    let in_turn = ready.range(own.network()..).chain(ready.range(..own.network()));
     in_turn.map(|(address, _)| *address).take(DNS_STANDBYS).collect()
 }
 
@@ -77,7 +78,7 @@ pub(super) fn add(peer: &Peer, tunnel: &str, protocol: u8) -> String {
     match way {
         Way::Direct => format!("route replace {pods} via {address} proto {protocol}\n"),
         Way::Tunnel => {
-            let (gateway, hardware) = (pods.network, hardware_address(*address));
+            let (gateway, hardware) = (pods.network(), hardware_address(*address));
             format!(
                 "neigh replace {gateway} lladdr {hardware} dev {tunnel} nud permanent\n\
                  route replace {pods} via {gateway} dev {tunnel} onlink proto {protocol}\n"

@@ -1,6 +1,6 @@
 //! The built-in pod network of the agent's own containerd.
 
-pub use kijabi_network::bridge::Cidr;
+pub use kijabi_network::Ipv4Net as Cidr;
 
 use super::Paths;
 use crate::Error;
