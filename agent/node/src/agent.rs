@@ -201,7 +201,8 @@ async fn pod_network(
         && !address.is_loopback()
     {
         let (node, device) = (config.node_name.clone(), paths.tunnel());
-        let routes = Routes { node, address, pods, device, dns_standbys };
+        let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
+        let routes = Routes { node, address, pods, cluster, device, dns_standbys };
         tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
     }
     Ok(pods)

@@ -5,7 +5,7 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use kube::runtime::{WatchStreamExt as _, reflector, watcher};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use self::plan::{Peer, Way};
+use self::plan::{Local, Peer, Remote, Way};
 use crate::Error;
 use crate::command::command;
 
@@ -40,6 +40,8 @@ pub struct Routes {
     pub address: Ipv4Addr,
     /// The pods of this node.
     pub pods: Ipv4Net,
+    /// The range of all pods. Nothing outside it is routed.
+    pub cluster: Option<Ipv4Net>,
     /// The name of the tunnel device.
     pub device: String,
     /// Is told which other nodes can answer DNS queries in place of this one.
@@ -83,12 +85,12 @@ impl Routes {
                 Some(Ok(())) => {}
             }
             let state = nodes.state();
-            let standbys =
-                plan::dns_standbys(&self.node, self.pods, state.iter().map(AsRef::as_ref));
+            let local = Local { name: &self.node, pods: self.pods, cluster: self.cluster };
+            let wanted = plan::remotes(local, state.iter().map(AsRef::as_ref));
+            let standbys = plan::dns_standbys(self.pods, &wanted);
             if *self.dns_standbys.borrow() != standbys {
                 self.dns_standbys.send_replace(standbys);
             }
-            let wanted = plan::peers(&self.node, state.iter().map(AsRef::as_ref));
             if changed.is_some() && done.as_ref() == Some(&wanted) {
                 continue;
             }
@@ -99,9 +101,9 @@ impl Routes {
         }
     }
 
-    async fn set(&self, wanted: &BTreeMap<Ipv4Addr, (Ipv4Net, Ipv4Addr)>) -> Result<(), Error> {
+    async fn set(&self, wanted: &[Remote]) -> Result<(), Error> {
         let mut peers = Vec::new();
-        for (pods, address) in wanted.values() {
+        for Remote { pods, address, .. } in wanted {
             match way_to(*address).await {
                 Ok(way) => peers.push(Peer { pods: *pods, address: *address, way }),
                 // The other nodes still need their routes.
@@ -116,7 +118,8 @@ impl Routes {
         batch("bridge", &forwards).await?;
         let mut routes: String =
             peers.iter().map(|peer| plan::add(peer, &self.device, PROTOCOL)).collect();
-        let gone = own_routes().await?.into_iter().filter(|it| !wanted.contains_key(&it.network()));
+        let wanted: BTreeSet<Ipv4Net> = wanted.iter().map(|it| it.pods).collect();
+        let gone = own_routes().await?.into_iter().filter(|it| !wanted.contains(it));
         routes.extend(gone.map(|pods| format!("route del {pods} proto {PROTOCOL}\n")));
         batch("ip", &routes).await
     }
@@ -157,7 +160,7 @@ async fn way_to(address: Ipv4Addr) -> Result<Way, Error> {
 async fn own_routes() -> Result<Vec<Ipv4Net>, Error> {
     let answer = ip_json(&["route", "show", "proto", &PROTOCOL.to_string()]).await?;
     let routes = answer.as_array().into_iter().flatten();
-    Ok(routes.filter_map(|route| route["dst"].as_str()?.parse().ok()).collect())
+    Ok(routes.filter_map(|route| plan::destination(route["dst"].as_str()?)).collect())
 }
 
 async fn ip_json(arguments: &[&str]) -> Result<Value, Error> {
