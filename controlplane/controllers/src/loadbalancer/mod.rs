@@ -1,23 +1,26 @@
-//! Load balancers on bare metal: addresses from pools, for which one node answers on the local network.
+//! Load balancers on bare metal: addresses from pools, for which one node answers on the local network,
+//! or without a pool the addresses of the nodes themselves.
 //!
-//! Owns: the addresses in the status of services of the type LoadBalancer. Pools are MetalLB's custom
-//! resources; nothing happens until somebody defines those, nor while MetalLB itself runs. The nodes'
-//! agents answer for the addresses, as an annotation says.
+//! Pools are MetalLB's custom resources; nothing happens while MetalLB itself runs. The nodes' agents
+//! answer for a pool's addresses, as an annotation says.
 
+mod on_nodes;
 mod plan;
 mod pool;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::events::{EventType, Recorder};
-use kijabi_client::{ANNOUNCED_BY, Cache, Key, WorkQueue};
+use kijabi_client::{ANNOUNCED_BY, Cache, Key, WorkQueue, time};
 use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
@@ -25,6 +28,7 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use self::on_nodes::{Addresses, CONDITION, has_node_addresses};
 use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
 use self::pool::{IpAddressPool, L2Advertisement};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
@@ -34,6 +38,8 @@ use crate::{Context, worker};
 const GATHER: Duration = Duration::from_millis(50);
 /// Poll interval while the pools are listed.
 const LISTED_LOOK: Duration = Duration::from_secs(1);
+/// Addresses that an event names.
+const EVENT_ADDRESSES_MAX: usize = 10;
 /// All services are one piece of work: they share the addresses.
 const ALL: &str = "all";
 
@@ -46,6 +52,8 @@ struct LoadBalancers {
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
     deployments: Arc<Cache<Deployment>>,
+    ingresses: Arc<Cache<Ingress>>,
+    classes: Arc<Cache<IngressClass>>,
     /// Followed once they are defined.
     pools: Mutex<Option<Pools>>,
     events: Recorder,
@@ -86,14 +94,16 @@ pub(crate) fn start(context: &Context) {
     });
     let look = wake(&queue);
     caches.of::<Node>().subscribe(move |change| {
-        let seen = |node: &Option<Arc<Node>>| {
-            let node = node.as_ref()?;
-            Some((plan::is_ready(node), node.metadata.labels.clone()))
-        };
-        if seen(&change.old) != seen(&change.new) {
+        if change.old.as_deref().map(seen) != change.new.as_deref().map(seen) {
             look();
         }
     });
+    let ingresses = caches.selected::<Ingress>("controllers-ingresses", everywhere);
+    let look = wake(&queue);
+    ingresses.subscribe(move |_| look());
+    let classes = caches.selected::<IngressClass>("controllers-ingress-classes", everywhere);
+    let look = wake(&queue);
+    classes.subscribe(move |_| look());
     let look = wake(&queue);
     let services = caches.of::<Service>();
     caches.of::<EndpointSlice>().subscribe(move |change| {
@@ -111,10 +121,22 @@ pub(crate) fn start(context: &Context) {
         nodes: caches.of::<Node>(),
         slices: caches.of::<EndpointSlice>(),
         deployments: caches.of::<Deployment>(),
+        ingresses,
+        classes,
         pools: Mutex::default(),
         events: context.recorder("load-balancer"),
     });
     worker::spawn(context, caches, controller, queue, 1);
+}
+
+fn everywhere<K: kube::Resource<DynamicType = ()>>(client: Client) -> (Api<K>, watcher::Config) {
+    (Api::all(client), watcher::Config::default())
+}
+
+/// What of a node the plans depend on.
+fn seen(node: &Node) -> (bool, Option<Ipv4Addr>, [Option<&BTreeMap<String, String>>; 2]) {
+    let maps = [node.metadata.labels.as_ref(), node.metadata.annotations.as_ref()];
+    (plan::is_ready(node), on_nodes::address(node), maps)
 }
 
 fn is_local(service: &Service) -> bool {
@@ -132,12 +154,10 @@ impl Reconcile for LoadBalancers {
     const NAME: &'static str = "load-balancer";
 
     async fn reconcile(&self, _: &String) -> Result<Option<Duration>, Error> {
-        let Some(pools) = self.pools() else { return Ok(None) };
-        if !pools.pools.is_synced() || !pools.advertisements.is_synced() {
+        let pools = self.pools();
+        if pools.as_ref().is_some_and(|it| !it.pools.is_synced() || !it.advertisements.is_synced())
+        {
             return Ok(Some(LISTED_LOOK));
-        }
-        if self.has_metallb() {
-            return Ok(None);
         }
         let services = self.services.all();
         let mut slices = BTreeMap::<Key, Vec<Arc<EndpointSlice>>>::new();
@@ -150,13 +170,27 @@ impl Reconcile for LoadBalancers {
         }
         let view = View {
             services,
-            pools: pools.pools.all(),
-            advertisements: pools.advertisements.all(),
+            pools: pools.as_ref().map(|it| it.pools.all()).unwrap_or_default(),
+            advertisements: pools.as_ref().map(|it| it.advertisements.all()).unwrap_or_default(),
             nodes: self.nodes.all(),
             slices,
         };
-        for (service, share) in plan(&view) {
-            self.give(&service, &share).await?;
+        let is_in_charge = !self.has_metallb();
+        let is_on_nodes = view.pools.is_empty() && on_nodes::is_enabled(&view.nodes);
+        let uses_pools = is_in_charge && !is_on_nodes && pools.is_some();
+        for service in view.services.iter().filter(|it| has_node_addresses(it)) {
+            if !(is_in_charge && (is_on_nodes || uses_pools) && plan::is_ours(service)) {
+                self.show(service, &[], false).await?;
+            }
+        }
+        if uses_pools {
+            for (service, share) in plan(&view) {
+                self.give(&service, &share).await?;
+            }
+        } else if is_in_charge && is_on_nodes {
+            for (service, addresses) in on_nodes::plan(&view, self.ingress_is_open()) {
+                self.give_nodes(&service, addresses).await?;
+            }
         }
         Ok(None)
     }
@@ -202,35 +236,93 @@ impl LoadBalancers {
         })
     }
 
-    async fn give(&self, service: &Arc<Service>, share: &Share) -> Result<(), Error> {
-        let key = Key::of(&**service);
-        if let Some(problem) = &share.problem {
-            let message = format!("Failed to allocate IP for \"{key}\": {problem}");
-            self.events.note(&**service, EventType::Warning, "AllocationFailed", "", message);
+    /// Whether there is an Ingress for the built-in controller, which then listens on its ports.
+    fn ingress_is_open(&self) -> bool {
+        let is_built_in = |name: &String| {
+            let class = self.classes.get(&Key::new("", name.clone()));
+            class.is_some_and(|it| {
+                it.spec.as_ref().and_then(|it| it.controller.as_deref()) == Some("kijabi/ingress")
+            })
+        };
+        self.ingresses.all().iter().any(|ingress| {
+            let class = ingress.spec.as_ref().and_then(|it| it.ingress_class_name.as_ref());
+            let notes = ingress.metadata.annotations.as_ref();
+            class.or_else(|| notes?.get("kubernetes.io/ingress.class")).is_some_and(is_built_in)
+        })
+    }
+
+    async fn give(&self, service: &Service, share: &Share) -> Result<(), Error> {
+        self.warn(service, share.problem.as_deref());
+        self.annotate(service, share).await?;
+        self.show(service, share.address.as_slice(), false).await?;
+        let before = annotation(service, ANNOUNCED_BY);
+        if let Some(node) = share.node.as_deref().filter(|it| before != Some(*it)) {
+            let message = format!("announcing from node \"{node}\" with protocol \"layer2\"");
+            self.events.note(service, EventType::Normal, "nodeAssigned", "", message);
         }
-        let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
-        let uid = &service.metadata.uid;
-        let params = PatchParams::default();
+        Ok(())
+    }
+
+    async fn give_nodes(&self, service: &Service, addresses: Addresses) -> Result<(), Error> {
+        self.warn(service, addresses.as_ref().err().map(String::as_str));
+        let holds_ports = addresses.is_ok();
+        // The status comes first: without its annotation, a pool's address looks like a cloud's.
+        self.show(service, &Vec::from_iter(addresses.unwrap_or_default()), holds_ports).await?;
+        self.annotate(service, &Share::default()).await
+    }
+
+    fn warn(&self, service: &Service, problem: Option<&str>) {
+        if let Some(problem) = problem {
+            let message = format!("Failed to allocate IP for \"{}\": {problem}", Key::of(service));
+            self.events.note(service, EventType::Warning, "AllocationFailed", "", message);
+        }
+    }
+
+    async fn annotate(&self, service: &Service, share: &Share) -> Result<(), Error> {
         let is_same =
             |name: &str, value: &Option<String>| annotation(service, name) == value.as_deref();
-        if !is_same(FROM_POOL, &share.pool) || !is_same(ANNOUNCED_BY, &share.node) {
-            let annotations = json!({FROM_POOL: share.pool, ANNOUNCED_BY: share.node});
-            let patch = json!({"metadata": {"uid": uid, "annotations": annotations}});
-            gone_is_fine(api.patch(&key.name, &params, &Patch::Merge(patch)).await)?;
+        if is_same(FROM_POOL, &share.pool) && is_same(ANNOUNCED_BY, &share.node) {
+            return Ok(());
         }
-        if shown(service).as_slice() != share.address.as_slice() {
-            let ingress: Vec<Value> = share.address.iter().map(|ip| json!({"ip": ip})).collect();
-            let status = json!({"loadBalancer": {"ingress": ingress}});
-            let patch = Patch::Merge(json!({"metadata": {"uid": uid}, "status": status}));
-            gone_is_fine(api.patch_status(&key.name, &params, &patch).await)?;
-            if let Some(address) = share.address {
-                let message = format!("Assigned IP [\"{address}\"]");
-                self.events.note(&**service, EventType::Normal, "IPAllocated", "", message);
-            }
+        let key = Key::of(service);
+        let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
+        let annotations = json!({FROM_POOL: share.pool, ANNOUNCED_BY: share.node});
+        let patch = json!({"metadata": {"uid": service.metadata.uid, "annotations": annotations}});
+        Ok(gone_is_fine(api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?)
+    }
+
+    /// Writes the addresses into the status, together with the condition that they are the nodes'.
+    async fn show(
+        &self,
+        service: &Service,
+        addresses: &[Ipv4Addr],
+        of_nodes: bool,
+    ) -> Result<(), Error> {
+        if shown(service) == addresses && has_node_addresses(service) == of_nodes {
+            return Ok(());
         }
-        if let Some(node) = share.node.as_ref().filter(|_| !is_same(ANNOUNCED_BY, &share.node)) {
-            let message = format!("announcing from node \"{node}\" with protocol \"layer2\"");
-            self.events.note(&**service, EventType::Normal, "nodeAssigned", "", message);
+        let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+        let mut status = json!({"loadBalancer": {"ingress": ingress}});
+        let before = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let (own, others): (Vec<_>, Vec<_>) = before.partition(|it| it.type_ == CONDITION);
+        let mut conditions: Vec<Value> = others.into_iter().map(|it| json!(it)).collect();
+        if of_nodes {
+            let since =
+                own.first().map_or_else(time::now_time, |it| it.last_transition_time.clone());
+            conditions.push(json!({"type": CONDITION, "status": "True", "reason": "NoAddressPool",
+                "message": "The load balancer has the addresses of the nodes.", "lastTransitionTime": since}));
+        }
+        status["conditions"] = if conditions.is_empty() { Value::Null } else { json!(conditions) };
+        let key = Key::of(service);
+        let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
+        let patch =
+            Patch::Merge(json!({"metadata": {"uid": service.metadata.uid}, "status": status}));
+        gone_is_fine(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
+        if !addresses.is_empty() {
+            let named: Vec<_> =
+                addresses.iter().take(EVENT_ADDRESSES_MAX).map(ToString::to_string).collect();
+            let message = format!("Assigned IP {named:?}");
+            self.events.note(service, EventType::Normal, "IPAllocated", "", message);
         }
         Ok(())
     }

@@ -13,14 +13,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kijabi_client::{ANNOUNCED_BY, Key};
 use kube::core::{Selector, SelectorExt as _};
 
+use super::on_nodes::has_node_addresses;
 use super::pool::{IpAddressPool, L2Advertisement};
 
 /// Says on a service from which pool its address is.
 pub(crate) const FROM_POOL: &str = "metallb.io/ip-allocated-from-pool";
 const WANTED_IPS: &str = "metallb.io/loadBalancerIPs";
-const WANTED_POOL: &str = "metallb.io/address-pool";
+pub(super) const WANTED_POOL: &str = "metallb.io/address-pool";
 /// Keeps a node from being asked by load balancers.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Addresses of one pool that are looked at for a free one.
 const TRIES_MAX: usize = 1 << 16;
 
@@ -99,16 +100,18 @@ pub(crate) fn shown(service: &Service) -> Vec<Ipv4Addr> {
     ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
 }
 
-fn is_ours(service: &Service) -> bool {
+pub(super) fn is_ours(service: &Service) -> bool {
     let is_balancer = service.spec.as_ref().is_some_and(|spec| {
         spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
     });
-    let is_given = annotation(service, FROM_POOL).is_some() || shown(service).is_empty();
+    let is_given = annotation(service, FROM_POOL).is_some()
+        || has_node_addresses(service)
+        || shown(service).is_empty();
     is_balancer && is_given && service.metadata.deletion_timestamp.is_none()
 }
 
 /// The address that the service asks for.
-fn wanted(service: &Service) -> Option<&str> {
+pub(super) fn wanted(service: &Service) -> Option<&str> {
     let by_field = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref());
     annotation(service, WANTED_IPS).or(by_field).filter(|text| !text.is_empty())
 }

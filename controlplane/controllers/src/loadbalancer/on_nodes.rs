@@ -1,0 +1,223 @@
+//! Load balancers without a pool: a Service gets the addresses of the nodes, as on k3s. Pure.
+//!
+//! The nodes' proxies forward a load balancer's ports at whichever address it has, so nothing else has
+//! to run. Each port can belong to one Service only. Node agents say in annotations whether they take
+//! part and which ports they keep for themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use kijabi_client::Key;
+
+use super::plan::{EXCLUDED, View, WANTED_POOL, annotation, is_ours, is_ready, wanted};
+
+/// The condition of a Service whose addresses are those of nodes. Agents never announce these.
+pub(super) const CONDITION: &str = "kijabi.io/NodeAddresses";
+const SERVICE_LB: &str = "kijabi.io/servicelb";
+const RESERVED_PORTS: &str = "kijabi.io/reserved-ports";
+const INGRESS_PORTS: &str = "kijabi.io/ingress-ports";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+
+/// The addresses of a Service, or why it has none.
+pub(super) type Addresses = Result<BTreeSet<Ipv4Addr>, String>;
+
+pub(super) fn has_node_addresses(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == CONDITION)
+}
+
+/// Whether some node takes part, and no control plane machine has turned it off.
+pub(super) fn is_enabled(nodes: &[Arc<Node>]) -> bool {
+    let forbids =
+        |node: &Arc<Node>| note(node, SERVICE_LB) == "disabled" && has_label(node, CONTROL_PLANE);
+    nodes.iter().any(|it| note(it, SERVICE_LB) == "enabled") && !nodes.iter().any(forbids)
+}
+
+/// What each Service gets. `ingress_is_open` says whether the built-in ingress listens.
+pub(super) fn plan(view: &View, ingress_is_open: bool) -> Vec<(Arc<Service>, Addresses)> {
+    let takes_part = |node: &&Node| {
+        note(node, SERVICE_LB) == "enabled" && is_ready(node) && !has_label(node, EXCLUDED)
+    };
+    let nodes: Vec<&Node> = view.nodes.iter().map(AsRef::as_ref).filter(takes_part).collect();
+    let mut holders = BTreeMap::new();
+    for service in &view.services {
+        holders.extend(node_ports(service).into_iter().map(|port| (port, Key::of(&**service))));
+    }
+    let mut services: Vec<_> = view.services.iter().filter(|it| is_ours(it)).cloned().collect();
+    // A Service keeps its ports; of those that wait, the oldest comes first.
+    services.sort_by_key(|it| (!has_node_addresses(it), it.metadata.creation_timestamp.clone()));
+    let mut all = Vec::new();
+    for service in services {
+        let (key, ports) = (Key::of(&*service), ports(&service));
+        let taken = ports.iter().find_map(|it| holders.get_key_value(it).filter(|it| *it.1 != key));
+        let outcome = match taken {
+            Some((port, _)) => Err(format!("another Service has port {port} on the nodes")),
+            None => addresses(view, &service, &nodes, ingress_is_open),
+        };
+        if outcome.is_ok() {
+            holders.extend(ports.into_iter().map(|port| (port, key.clone())));
+        }
+        all.push((service, outcome));
+    }
+    all
+}
+
+fn addresses(view: &View, service: &Service, nodes: &[&Node], ingress_is_open: bool) -> Addresses {
+    if let Some(pool) = annotation(service, WANTED_POOL) {
+        return Err(format!("unknown pool {pool:?}"));
+    }
+    let (ports, mut nodes) = (ports(service), nodes.to_vec());
+    if let Some(wanted) = wanted(service) {
+        nodes.retain(|node| address(node).is_some_and(|it| wanted.parse() == Ok(it)));
+        if nodes.is_empty() {
+            return Err(format!("{wanted:?} is in no pool and not the address of a ready node"));
+        }
+    }
+    let ingress = ingress_is_open.then_some((INGRESS_PORTS, "used by the built-in ingress"));
+    for (list, why) in
+        [(RESERVED_PORTS, "reserved for the nodes themselves")].into_iter().chain(ingress)
+    {
+        let conflict = |node: &Node| {
+            ports.iter().find(|port| note(node, list).split(',').any(|it| it == *port)).cloned()
+        };
+        let first = nodes.first().and_then(|it| conflict(it));
+        nodes.retain(|it| conflict(it).is_none());
+        if let Some(port) = first.filter(|_| nodes.is_empty()) {
+            return Err(format!("port {port} is {why}"));
+        }
+    }
+    if super::is_local(service) {
+        let slices = view.slices.get(&Key::of(service)).into_iter().flatten();
+        let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
+        let ready =
+            endpoints.filter(|it| it.conditions.as_ref().and_then(|it| it.ready) != Some(false));
+        let names: BTreeSet<_> = ready.map(|it| &it.node_name).collect();
+        nodes.retain(|node| names.contains(&node.metadata.name));
+    }
+    Ok(nodes.into_iter().filter_map(address).collect())
+}
+
+/// Its ports, each written like `80/TCP`.
+fn ports(service: &Service) -> Vec<String> {
+    let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
+    ports.map(|it| format!("{}/{}", it.port, it.protocol.as_deref().unwrap_or("TCP"))).collect()
+}
+
+fn node_ports(service: &Service) -> Vec<String> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let ports = spec.ports.iter().flatten().map(|it| (it.node_port, it.protocol.as_deref()));
+    let ports = ports.chain([(spec.health_check_node_port, None)]);
+    ports
+        .filter_map(|(port, protocol)| Some(format!("{}/{}", port?, protocol.unwrap_or("TCP"))))
+        .collect()
+}
+
+pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
+    let mut addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
+    addresses.find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+}
+
+fn note<'a>(node: &'a Node, name: &str) -> &'a str {
+    node.metadata.annotations.as_ref().and_then(|it| it.get(name)).map_or("", String::as_str)
+}
+
+fn has_label(node: &Node, name: &str) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|it| it.contains_key(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn of<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
+        Arc::new(serde_json::from_value(value).unwrap())
+    }
+
+    /// Node 1 carries the control plane.
+    fn node(number: u8, servicelb: &str, ready: &str) -> Arc<Node> {
+        let (labels, ingress) =
+            if number == 1 { (json!({CONTROL_PLANE: ""}), "80/TCP") } else { (json!({}), "") };
+        let notes = json!({SERVICE_LB: servicelb, RESERVED_PORTS: "22/TCP,6443/TCP", INGRESS_PORTS: ingress});
+        of(
+            json!({"metadata": {"name": format!("n{number}"), "labels": labels, "annotations": notes},
+            "status": {"conditions": [{"type": "Ready", "status": ready}],
+                "addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]}}),
+        )
+    }
+
+    fn service(name: &str, year: u32, mut spec: Value) -> Arc<Service> {
+        spec["type"] = json!("LoadBalancer");
+        let created = format!("{year}-01-01T00:00:00Z");
+        of(
+            json!({"metadata": {"namespace": "a", "name": name, "creationTimestamp": created}, "spec": spec}),
+        )
+    }
+
+    fn planned(view: &View, ingress_is_open: bool) -> Vec<String> {
+        let show = |(service, addresses): (Arc<Service>, Addresses)| {
+            let last =
+                |all: BTreeSet<Ipv4Addr>| all.iter().map(|it| it.octets()[3]).collect::<Vec<_>>();
+            format!("{} {:?}", Key::of(&*service).name, addresses.map(last))
+        };
+        plan(view, ingress_is_open).into_iter().map(show).collect()
+    }
+
+    #[test]
+    fn a_service_gets_the_ready_nodes_on_which_its_ports_are_free() {
+        let port = |number: u16| json!({"ports": [{"port": number}]});
+        let services = vec![
+            service("late", 2021, port(80)),
+            service("web", 2020, json!({"ports": [{"port": 80, "nodePort": 30080}]})),
+            service("api", 2022, port(6443)),
+            service("udp", 2023, json!({"ports": [{"port": 6443, "protocol": "UDP"}]})),
+            service("taken", 2024, port(30080)),
+            service("one", 2025, json!({"ports": [{"port": 81}], "loadBalancerIP": "192.0.2.2"})),
+            service(
+                "local",
+                2026,
+                json!({"ports": [{"port": 82}], "externalTrafficPolicy": "Local"}),
+            ),
+            service("other", 2027, json!({"ports": [{"port": 83}], "loadBalancerClass": "a.b/c"})),
+        ];
+        let nodes = vec![
+            node(1, "enabled", "True"),
+            node(2, "enabled", "True"),
+            node(3, "enabled", "False"),
+            node(4, "disabled", "True"),
+        ];
+        let endpoints = json!([{"addresses": ["172.16.0.2"], "nodeName": "n1"}]);
+        let slice = of(json!({"addressType": "IPv4", "endpoints": endpoints}));
+        let slices = BTreeMap::from([(Key::new("a", "local"), vec![slice])]);
+        let mut view = View { services, nodes, slices, ..View::default() };
+        assert_eq!(
+            planned(&view, false),
+            [
+                "web Ok([1, 2])",
+                r#"late Err("another Service has port 80/TCP on the nodes")"#,
+                r#"api Err("port 6443/TCP is reserved for the nodes themselves")"#,
+                "udp Ok([1, 2])",
+                r#"taken Err("another Service has port 30080/TCP on the nodes")"#,
+                "one Ok([2])",
+                "local Ok([1])",
+            ]
+        );
+        assert_eq!(planned(&view, true)[0], "web Ok([2])");
+        view.nodes.truncate(1);
+        assert_eq!(
+            planned(&view, true)[0],
+            r#"web Err("port 80/TCP is used by the built-in ingress")"#
+        );
+    }
+
+    #[test]
+    fn only_the_control_plane_turns_it_off_for_all() {
+        let with = |first, second| is_enabled(&[node(1, first, "True"), node(2, second, "True")]);
+        assert!(with("enabled", "disabled"));
+        assert!(!with("disabled", "enabled"));
+        assert!(!with("", ""));
+    }
+}
