@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
@@ -14,9 +15,9 @@ use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use tokio::net::UdpSocket;
 
-use crate::Error;
-use crate::command::command;
-use crate::services::Directory;
+use crate::command::{command, output};
+use crate::services::{Directory, has_node_addresses};
+use crate::{Error, Monitor};
 
 /// Between two looks at what has changed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -45,8 +46,8 @@ pub struct Balancers {
 
 impl Balancers {
     /// Keeps the addresses until the shutdown. They stay for a moment then, as connections do.
-    pub async fn run(self, shutdown: Shutdown) {
-        let changes = self.directory.changes();
+    pub async fn run(self, monitor: Arc<Monitor>, shutdown: Shutdown) {
+        let (changes, mut links) = (self.directory.changes(), monitor.links());
         tokio::select! {
             () = shutdown.wait() => return,
             () = self.directory.wait_synced() => {}
@@ -77,6 +78,14 @@ impl Balancers {
                 () = shutdown.wait() => return,
                 () = changes.wait() => tokio::time::sleep(PAUSE).await,
                 () = tokio::time::sleep_until(look_at) => {}
+                _ = links.changed() => {
+                    // Renewing an address is a change, too.
+                    if let Some(addresses) = known.as_ref().filter(|it| !it.is_empty())
+                        && !self.has(addresses).await
+                    {
+                        known = None;
+                    }
+                }
             }
         }
     }
@@ -84,6 +93,11 @@ impl Balancers {
     fn wanted(&self) -> BTreeSet<Ipv4Addr> {
         let services = self.directory.announced_by(&self.node);
         services.iter().flat_map(|service| announced(service, &self.node)).collect()
+    }
+
+    async fn has(&self, addresses: &BTreeSet<Ipv4Addr>) -> bool {
+        let listed = output("ip", &["-4", "-o", "address", "show", "dev", &self.device]).await;
+        listed.is_ok_and(|it| addresses_in(&it) == *addresses)
     }
 
     /// Makes the device have exactly these addresses. The answer is which of them are new.
@@ -120,7 +134,7 @@ fn announced(service: &Service, node: &str) -> Vec<Ipv4Addr> {
     let by = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOUNCED_BY));
     let is_balancer =
         service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
-    if !is_balancer || by.map(String::as_str) != Some(node) {
+    if !is_balancer || has_node_addresses(service) || by.map(String::as_str) != Some(node) {
         return Vec::new();
     }
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
@@ -138,14 +152,7 @@ fn addresses_in(text: &str) -> BTreeSet<Ipv4Addr> {
 }
 
 async fn ip(arguments: &[&str]) -> Result<(), Error> {
-    let output = command("ip").args(arguments).output().await.map_err(Error::file("ip"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(Error::Command {
-        command: format!("ip {}", arguments.join(" ")),
-        reason: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-    })
+    output("ip", arguments).await.map(drop)
 }
 
 /// Lets neighbours know where the addresses are now. Whoever looks for a neighbour says who he is
@@ -177,6 +184,12 @@ mod tests {
         assert_eq!(announced(&service("LoadBalancer"), "here"), [Ipv4Addr::new(192, 0, 2, 7)]);
         assert!(announced(&service("LoadBalancer"), "there").is_empty());
         assert!(announced(&service("ClusterIP"), "here").is_empty());
+        // The owner of a Service can write the annotation, and must not move a node's address by it.
+        let mut on_nodes: Service = service("LoadBalancer");
+        let condition = json!([{"type": "kijabi.io/NodeAddresses", "status": "True", "reason": "",
+            "message": "", "lastTransitionTime": "2020-01-01T00:00:00Z"}]);
+        on_nodes.status.as_mut().unwrap().conditions = serde_json::from_value(condition).unwrap();
+        assert!(announced(&on_nodes, "here").is_empty());
     }
 
     #[test]

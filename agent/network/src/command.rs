@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::fs::{Access, access};
 use tokio::process::Command;
@@ -14,6 +15,8 @@ use crate::Error;
 
 /// Folders looked into after those of PATH.
 const MORE_FOLDERS: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/bin"];
+/// Time for a program that only lists something or makes one change.
+const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn path() -> OsString {
     let own = std::env::var_os("PATH").unwrap_or_default();
@@ -43,28 +46,38 @@ pub async fn with_input(
     arguments: &[&str],
     input: &str,
 ) -> Result<(), Error> {
+    let mut command = command(program);
+    command.args(arguments);
+    feed(command, &format!("{program} {}", arguments.join(" ")), input).await.map(drop)
+}
+
+/// Runs a program that ends soon, and returns its output.
+pub(crate) async fn output(program: &str, arguments: &[&str]) -> Result<String, Error> {
+    let (mut command, name) = (command(program), format!("{program} {}", arguments.join(" ")));
+    command.args(arguments);
+    let outcome = tokio::time::timeout(OUTPUT_WAIT_MAX, feed(command, &name, "")).await;
+    outcome
+        .unwrap_or_else(|_| Err(Error::Command { command: name, reason: "timed out".to_owned() }))
+}
+
+/// Runs a command that reads `input`, and returns its output. Errors call it `name`.
+pub(crate) async fn feed(mut command: Command, name: &str, input: &str) -> Result<String, Error> {
     use tokio::io::AsyncWriteExt as _;
 
-    let mut child = command(program)
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(Error::file(program))?;
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let program = name.split(' ').next().unwrap_or_default();
+    let mut child = command.spawn().map_err(Error::file(program))?;
     let mut stdin = child.stdin.take().expect("stdin was asked for above");
     // A program that does not read on says why by its exit.
-    let _ = stdin.write_all(input.as_bytes()).await;
-    drop(stdin);
-    let output = child.wait_with_output().await.map_err(Error::file(program))?;
+    let writing = async move { drop(stdin.write_all(input.as_bytes()).await) };
+    let ((), output) = tokio::join!(writing, child.wait_with_output());
+    let output = output.map_err(Error::file(program))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() {
-        return Ok(());
+        return Ok(text(&output.stdout));
     }
-    Err(Error::Command {
-        command: format!("{program} {}", arguments.join(" ")),
-        reason: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-    })
+    let reason = text(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
+    Err(Error::Command { command: name.to_owned(), reason })
 }
 
 /// Checks that a program is installed.

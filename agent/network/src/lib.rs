@@ -3,20 +3,32 @@
 //!
 //! What is put into the kernel stays there when the agent stops, because containers keep running.
 
+mod attachments;
 pub mod balancers;
 pub mod bridge;
 pub mod cidr;
 pub mod command;
 pub mod dns;
 mod error;
+pub mod firewall;
+pub mod host_ports;
 pub mod limits;
+mod links;
+mod monitor;
 mod names;
+mod netlink;
 mod nft;
+pub mod nodes;
+mod options;
 pub mod policies;
+pub mod preflight;
 pub mod proxy;
 pub mod routes;
+mod ruleset;
 pub mod services;
 
 pub use error::Error;
 pub use ipnet::Ipv4Net;
+pub use monitor::Monitor;
 pub use names::Names;
+pub use options::{Backend, Options, ReservedPorts};

@@ -32,6 +32,17 @@ impl Names {
         format!("kijabi-{}", self.id)
     }
 
+    /// The name of the network in the CNI configuration.
+    pub(crate) fn cni_network(&self) -> String {
+        format!("kijabi-{}", self.id)
+    }
+
+    /// Whether a device is named like those of this or another agent.
+    pub(crate) fn is_device_of_an_agent(name: &str) -> bool {
+        let id = name.strip_prefix("kj").map(|it| it.trim_start_matches(['t', 'l']));
+        id.is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+    }
+
     /// The directory in which containerd looks for the CNI configuration.
     pub fn cni_conf(&self) -> PathBuf {
         self.dir.join("net.d")

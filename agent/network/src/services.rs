@@ -16,6 +16,8 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::nodes::SeenNode;
+
 /// The label by which a slice names its service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The index of slices by their service.
@@ -25,12 +27,13 @@ const BY_ADDRESS: &str = "address";
 /// The index of services by the node that announces their load balancer address.
 const BY_ANNOUNCER: &str = "announcer";
 
-/// Services and endpoints of the whole cluster.
+/// Services, endpoints and Nodes of the whole cluster.
 #[derive(Clone, Debug)]
 pub struct Directory {
     /// The Services.
     pub services: Arc<Cache<Service>>,
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
+    pub(crate) nodes: Arc<Cache<SeenNode>>,
 }
 
 /// Which services changed, they or their endpoints.
@@ -55,7 +58,7 @@ impl Directory {
         let slices = Cache::new(&[(BY_SERVICE, by_service), (BY_ADDRESS, addresses_of_endpoints)]);
         let by_address: IndexFn<Service> = address_of;
         let services = Cache::new(&[(BY_ADDRESS, by_address), (BY_ANNOUNCER, announcer_of)]);
-        Self { services, slices }
+        Self { services, slices, nodes: Cache::new(&[]) }
     }
 
     /// Keeps it up to date until the shutdown.
@@ -67,6 +70,16 @@ impl Directory {
         let slices = kube::Api::all(client.clone());
         let (cache, stop) = (self.slices.clone(), shutdown.clone());
         spawn_watch("agent-endpointslices", slices, config(), cache, stop);
+        let nodes = kube::Api::all(client.clone());
+        spawn_watch("agent-nodes", nodes, config(), self.nodes.clone(), shutdown.clone());
+    }
+
+    /// Calls `wake` whenever a Node comes, goes or changes in a way that matters to the network.
+    pub(crate) fn on_node_change(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.nodes.subscribe(move |change| match (&change.old, &change.new) {
+            (Some(old), Some(new)) if !old.differs(new) => {}
+            _ => wake(),
+        });
     }
 
     /// Resolves when both kinds are listed.
@@ -152,4 +165,11 @@ impl Changes {
     pub(crate) async fn wait(&self) {
         self.more.notified().await;
     }
+}
+
+/// Whether the load balancer addresses of a Service are those of nodes. The controller says so in the
+/// status, which the Service's owner cannot write.
+pub(crate) fn has_node_addresses(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "kijabi.io/NodeAddresses")
 }

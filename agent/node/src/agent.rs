@@ -3,30 +3,24 @@
 //! Must not know: how any of them works. A newcomer's trap: the order matters only once, at the
 //! start; afterwards each part lives on its own and ends with the shutdown.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Node;
 use kijabi_common::tasks::{self, Shutdown};
-use kijabi_network::balancers::Balancers;
-use kijabi_network::cidr;
-use kijabi_network::dns::Sockets;
 use kijabi_network::policies::Isolation;
-use kijabi_network::proxy::{DnsServer, Proxy};
-use kijabi_network::routes::Routes;
 use kijabi_network::services::Directory;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::api::Kube;
 use crate::cgroups::Cgroups;
-use crate::components::{self, AGENT_LABEL};
-use crate::containerd::{self, Paths, network};
+use crate::components::AGENT_LABEL;
+use crate::containerd::{self, Paths};
 use crate::devices::Devices;
 use crate::events::Recorder;
 use crate::eviction::{self, Orders};
 use crate::image::{access, import, pause, preload};
 use crate::limits::{PODS_MAX, PULLS_MAX};
+use crate::network::{Network, dns_service};
 use crate::node::Heartbeat;
 use crate::node::host::Host;
 use crate::node::machine::{self, Machine};
@@ -44,8 +38,6 @@ use crate::{Config, Error};
 
 /// How often our containerd is looked at.
 const RUNTIME_LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How often the Node is asked for its pod range while it has none.
-const POD_CIDR_EVERY: Duration = Duration::from_secs(1);
 /// How long pods wait for the first services.
 const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -59,7 +51,6 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let runtime = runtime(&config, &paths).await?;
     let host = Arc::new(host(&config, &paths, runtime.as_ref()).await?);
     let facts = facts(&config, &host, runtime.version().await?, server.as_ref());
-    let address = facts.address;
     let directory = Directory::new();
     let source = Arc::new(Kube::new(config.client.clone(), directory.services.clone()));
     let shared = shared(&config, &paths, &facts, source, runtime.clone(), &host, &shutdown);
@@ -90,14 +81,14 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     // The node's heartbeat does not wait for the network: it says what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
-    let (standbys, dns_standbys) = watch::channel(Vec::new());
-    let own_pods = pod_network(&config, &paths, node, address, standbys, &shutdown).await?;
-    guard_network(&config, &paths, &shared, &directory, &shutdown);
-    let dns = dns_server(&config, &paths, address, own_pods, &directory, &shutdown);
-    let proxy = proxy(&config, paths, &directory, own_pods, dns, dns_standbys)?;
-    let addons = components::report(shared.clone(), proxy.control.clone(), dns.is_some());
-    tasks::spawn_until("addon-pods", shutdown.clone(), addons);
-    directory.follow(&config.client, &shutdown);
+    let network = Network {
+        config: &config,
+        paths: &paths,
+        shared: &shared,
+        directory: &directory,
+        shutdown: &shutdown,
+    };
+    let proxy = network.start(node).await?;
     let (ready, services_are_there) = oneshot::channel();
     let proxy = tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
     // A program that starts asks the API at once; one that has to wait for it gives up.
@@ -130,6 +121,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
             socket: socket_path(socket).display().to_string(),
             snapshotter: snapshotter.to_owned(),
         },
+        reserved_ports: config.reserved_ports(),
         ..Host::default()
     })
 }
@@ -182,105 +174,6 @@ fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
     let evicting = eviction::run(shared.clone(), paths.data.clone(), shutdown.clone());
     tasks::spawn("eviction", evicting);
-}
-
-/// Sets up the built-in pod network and its routes, if it is used. Returns the node's pod CIDR.
-async fn pod_network(
-    config: &Config,
-    paths: &Paths,
-    node: Node,
-    address: IpAddr,
-    dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
-    shutdown: &Shutdown,
-) -> Result<Option<network::Cidr>, Error> {
-    if !config.owns_network() {
-        return Ok(None);
-    }
-    let pods = network(config, paths, node, shutdown).await?;
-    if let (Some(pods), IpAddr::V4(address)) = (pods, address)
-        && !address.is_loopback()
-    {
-        let (node, device) = (config.node_name.clone(), paths.tunnel());
-        let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
-        let routes = Routes { node, address, pods, cluster, device, dns_standbys };
-        tasks::spawn("routes", routes.run(config.client.clone(), shutdown.clone()));
-    }
-    Ok(pods)
-}
-
-fn proxy(
-    config: &Config,
-    paths: Paths,
-    directory: &Directory,
-    own: Option<network::Cidr>,
-    dns: Option<DnsServer>,
-    dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
-) -> Result<Proxy, Error> {
-    Ok(Proxy {
-        node: config.node_name.clone(),
-        client: config.client.clone(),
-        directory: directory.clone(),
-        cluster: config.cluster_cidr.as_deref().map(cidr::parse).transpose()?,
-        health_port: config.proxy_health_port,
-        control: Arc::default(),
-        dns,
-        dns_standbys,
-        own,
-        names: paths.network(),
-    })
-}
-
-/// Starts network policy enforcement, on the built-in network, and load balancer announcements.
-fn guard_network(
-    config: &Config,
-    paths: &Paths,
-    shared: &Shared,
-    directory: &Directory,
-    shutdown: &Shutdown,
-) {
-    if let Some(isolation) = shared.isolation.clone() {
-        tasks::spawn("network-policies", isolation.run(config.client.clone(), shutdown.clone()));
-    }
-    let (node, device) = (config.node_name.clone(), paths.balancers());
-    let balancers = Balancers { node, device, directory: directory.clone() };
-    tasks::spawn("load-balancers", balancers.run(shutdown.clone()));
-}
-
-fn dns_service(config: &Config) -> Option<Ipv4Addr> {
-    config.cluster_dns.iter().find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })
-}
-
-/// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
-fn dns_server(
-    config: &Config,
-    paths: &Paths,
-    node_ip: IpAddr,
-    own: Option<network::Cidr>,
-    directory: &Directory,
-    shutdown: &Shutdown,
-) -> Option<DnsServer> {
-    let service = dns_service(config)?;
-    let address = match node_ip {
-        IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
-        _ => None,
-    };
-    match Sockets::open(&paths.id, address) {
-        Ok(sockets) => {
-            let port = sockets.port;
-            sockets.serve(
-                service,
-                config.client.clone(),
-                &config.cluster_domain,
-                directory.clone(),
-                shutdown,
-            );
-            Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network()) })
-        }
-        Err(error) => {
-            tracing::error!(%error, "this node does not answer for the cluster's names");
-            None
-        }
-    }
 }
 
 /// What the pod workers of this node share.
@@ -336,31 +229,6 @@ async fn watch_runtime(paths: Paths, shutdown: Shutdown) {
                 Ok(_) => tracing::warn!("containerd was gone and was started again"),
                 Err(error) => tracing::error!(%error, "containerd is gone"),
             }
-        }
-    }
-}
-
-/// Sets the pod network up as soon as this node's pod range is known, and returns that range.
-async fn network(
-    config: &Config,
-    paths: &Paths,
-    mut node: Node,
-    shutdown: &Shutdown,
-) -> Result<Option<network::Cidr>, Error> {
-    let nodes: kube::Api<Node> = kube::Api::all(config.client.clone());
-    let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
-    loop {
-        if let Some(range) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()) {
-            let pods = cidr::parse(range)?;
-            network::configure(paths, pods, cluster).await?;
-            return Ok(Some(pods));
-        }
-        tokio::select! {
-            () = shutdown.wait() => return Ok(None),
-            () = tokio::time::sleep(POD_CIDR_EVERY) => {}
-        }
-        if let Ok(found) = nodes.get(&config.node_name).await {
-            node = found;
         }
     }
 }

@@ -20,6 +20,7 @@ pub mod eviction;
 pub mod hollow;
 pub mod image;
 pub mod limits;
+mod network;
 pub mod node;
 pub mod packages;
 pub mod pod;
@@ -71,6 +72,12 @@ pub struct Config {
     pub pod_cidr: Option<String>,
     /// All pods' range: traffic from pods to elsewhere leaves under the node's address.
     pub cluster_cidr: Option<String>,
+    /// Backend, MTU and the other choices for the network.
+    pub network: kijabi_network::Options,
+    /// TCP ports on which other roles on this machine listen. No Service or host port gets them.
+    pub own_ports: Vec<u16>,
+    /// The ports of the built-in ingress, if it runs on this machine.
+    pub ingress_ports: Vec<u16>,
     /// The address to report; without it the one the default route uses, or loopback.
     pub node_ip: Option<IpAddr>,
     /// The port of the service proxy's `/healthz` and `/livez`, on all addresses; `None`: not served.
@@ -111,6 +118,12 @@ impl Config {
         self.runtime_endpoint.is_none() && self.cni.is_none()
     }
 
+    fn reserved_ports(&self) -> kijabi_network::ReservedPorts {
+        let server = self.server.as_ref().map(|it| it.bind.port());
+        let own = self.own_ports.iter().copied().chain(server).chain(self.proxy_health_port);
+        self.network.reserved(own)
+    }
+
     /// A configuration with Kubernetes' defaults for everything that has one.
     pub fn new(node_name: impl Into<String>, client: kube::Client, data_dir: PathBuf) -> Self {
         Self {
@@ -122,6 +135,9 @@ impl Config {
             cni: None,
             pod_cidr: None,
             cluster_cidr: None,
+            network: kijabi_network::Options::default(),
+            own_ports: Vec::new(),
+            ingress_ports: Vec::new(),
             node_ip: None,
             proxy_health_port: Some(10256),
             labels: BTreeMap::new(),

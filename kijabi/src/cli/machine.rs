@@ -56,6 +56,8 @@ pub(crate) struct Machine {
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) plugins: crate::cli::plugin_flags::PluginFlags,
+    #[command(flatten)]
+    pub(crate) network: crate::cli::network_flags::NetworkFlags,
     /// Key that the control plane's certificates are uploaded or fetched with.
     #[arg(long)]
     pub(crate) certificate_key: Option<String>,

@@ -8,6 +8,7 @@ pub(crate) mod config_file;
 pub(crate) mod ingress;
 pub(crate) mod machine;
 pub(crate) mod manual;
+pub(crate) mod network_flags;
 pub(crate) mod plugin_flags;
 mod security;
 
@@ -164,6 +165,8 @@ pub(crate) struct Up {
     /// Range of all pods' addresses.
     #[arg(long, default_value = "172.16.0.0/16")]
     pub(crate) cluster_cidr: String,
+    #[command(flatten)]
+    pub(crate) network: crate::cli::network_flags::NetworkFlags,
     /// Ports at which Ingresses are served, once there are any, or `none`.
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
@@ -338,6 +341,8 @@ pub(crate) struct Agent {
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) plugins: crate::cli::plugin_flags::PluginFlags,
+    #[command(flatten)]
+    pub(crate) network: crate::cli::network_flags::NetworkFlags,
     /// Certificate of the node's server; without it no logs are served.
     #[arg(long, requires_all = ["tls_private_key_file", "client_ca_file"])]
     pub(crate) tls_cert_file: Option<PathBuf>,

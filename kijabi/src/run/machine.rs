@@ -237,6 +237,12 @@ fn start_agent(
     std::fs::create_dir_all(&folder).context("cannot make the agent's folder")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
     config.cni.clone_from(&settings.cni);
+    config.network = settings.network.clone();
+    config.own_ports.push(settings.local_api_port);
+    if let Some(plane) = &settings.control_plane {
+        config.own_ports.extend([plane.bind_port, plane.store_client_port, plane.store_peer_port]);
+        config.ingress_ports = vec![plane.ingress_ports.0, plane.ingress_ports.1];
+    }
     config.kubelet_dir = settings.root_dir.clone().unwrap_or(config.kubelet_dir);
     config.runtime_endpoint.clone_from(&settings.container_runtime_endpoint);
     config.cluster_cidr = Some(settings.cluster.pod_network_cidr.clone());

@@ -212,6 +212,9 @@ async fn agent_config(
     let mut config = kijabi_agent::Config::new(node_name, client, agent);
     // A development cluster has no load balancer in front of it.
     config.proxy_health_port = None;
+    config.network = args.network.options();
+    config.own_ports.push(args.api.secure_port);
+    config.ingress_ports = vec![args.ingress_ports.0, args.ingress_ports.1];
     config.runtime_endpoint.clone_from(&args.container_runtime_endpoint);
     config.cluster_cidr = Some(args.cluster_cidr.clone());
     config.cluster_dns = dns_address(&args.api.service_cluster_ip_range);

@@ -211,6 +211,7 @@ pub(crate) fn machine_settings(
     settings.kubelet_port = machine.kubelet_port;
     settings.local_api_port = machine.local_api_port;
     settings.cni = machine.plugins.cni();
+    settings.network = machine.network.options();
     settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);
     Ok(settings)
@@ -259,6 +260,7 @@ pub(crate) fn plan<'a>(data: &'a Path, settings: &'a Settings) -> Plan<'a> {
         ports: plane.chain([settings.kubelet_port, settings.local_api_port]).collect(),
         own_runtime: settings.container_runtime_endpoint.is_none(),
         misfit: None,
+        network: Some(settings),
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod kubeadm;
 pub(crate) mod lock;
 pub(crate) mod pem;
 pub(crate) mod preflight;
+mod preflight_network;
 pub(crate) mod reset;
 pub(crate) mod sealed;
 pub(crate) mod service;

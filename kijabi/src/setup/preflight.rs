@@ -35,6 +35,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) own_runtime: bool,
     /// Why this machine's version does not fit the cluster's, if it does not.
     pub(crate) misfit: Option<String>,
+    /// The settings that the machine's network is checked against.
+    pub(crate) network: Option<&'a super::settings::Settings>,
 }
 
 /// Makes all checks; an error names all that is wrong and not ignored.
@@ -91,6 +93,9 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
         check_runtime(plan.data, &mut add);
     }
     check_system(&mut add);
+    if let Some(settings) = plan.network {
+        super::preflight_network::check(settings, plan.data, &mut add);
+    }
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
         let text = "swap is on: pods may become slow without a sign of it; swapoff -a";
         add(false, "Swap", text.into());
@@ -189,6 +194,7 @@ mod tests {
             ports: vec![port],
             own_runtime: false,
             misfit: Some("it is too new".into()),
+            network: None,
         };
         let error = check(&plan, &["IsPrivilegedUser".into()]).unwrap_err().to_string();
         assert!(error.contains(&format!("[ERROR Port-{port}]: Port {port} is in use")), "{error}");

@@ -39,6 +39,9 @@ pub(crate) struct Settings {
     /// A CNI plugin to use instead of the built-in pod network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cni: Option<kijabi_agent::ExternalCni>,
+    /// Backend, MTU and the other choices for the network.
+    #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
+    pub(crate) network: kijabi_network::Options,
     /// The kubelet's root directory, if it is not the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_dir: Option<PathBuf>,
@@ -132,6 +135,7 @@ impl Settings {
             local_api_port: LOCAL_API_PORT,
             container_runtime_endpoint: None,
             cni: None,
+            network: kijabi_network::Options::default(),
             root_dir: None,
             api_servers: Vec::new(),
             restored_from: None,

@@ -119,15 +119,15 @@ def routed(api):
     lab.on("lan", "cd /proc/sys/net/ipv4; echo 0 | tee conf/*/send_redirects; echo 1 >ip_forward")
     for machine, route in routes:
         lab.on(machine, f"ip route add {route}")
-    # A new node makes the agents look at their routes. That it is unreachable must not stop them.
+    # That a node is unreachable must not keep the agents from routing to the others.
     status = {"addresses": [{"type": "InternalIP", "address": NOWHERE}]}
     api.nodes.create({"metadata": {"name": "unreachable"}, "status": status})
     try:
-        eventually(lambda: tunnels(first) == tunnels(second) == 1)
+        eventually(lambda: tunnels(first) == tunnels(second) == len(lab.ADDRESSES))
         yield
     finally:
         for machine, route in routes:
             lab.on(machine, f"ip route delete {route}")
         lab.on("lan", "sysctl -w net.ipv4.ip_forward=0")
         api.nodes.delete("unreachable")
-        eventually(lambda: tunnels(first) == tunnels(second) == 0)
+        eventually(lambda: tunnels(first) == tunnels(second) == len(lab.ADDRESSES) - 1)

@@ -280,7 +280,7 @@ def test_the_health_port_drains_a_node_before_its_removal(kubectl):
 
 @serial
 def test_a_deleted_table_comes_back(api):
-    """A firewall's reload can remove it. The agent looks once a minute."""
+    """A firewall's reload can remove it."""
     address = expose(api, "restored", selector={"name": "b"})["clusterIP"]
     expect(api, "client", address, "b")
     lab.on(W1, "nft delete $(nft list tables | grep -e '-services$')")

@@ -18,7 +18,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,14 +36,17 @@ use tokio::sync::{Notify, watch};
 use self::plan::{Rules, World, plan};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
+use crate::netlink::IPV4;
 use crate::nft::nft;
-use crate::{Error, Names};
+use crate::proxy::kernel::filter_bridges;
+use crate::ruleset::Written;
+use crate::{Error, Monitor, Names};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Thinking takes at most one part in so many of the time, however large the cluster is.
 const SHARE: u32 = 10;
-/// How often the whole table is written though nothing changed: somebody may have removed it.
+/// How often the whole table is written though nothing changed: somebody may have edited it.
 const ANEW_EVERY: Duration = Duration::from_secs(300);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the API may take to show the address of a pod that has started.
@@ -55,7 +58,6 @@ const RULES_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Isolation {
     node: String,
-    started: Instant,
     table: String,
     /// The service address of the cluster DNS.
     dns: Option<Ipv4Addr>,
@@ -68,6 +70,8 @@ pub struct Isolation {
     asked: AtomicU64,
     written: watch::Sender<u64>,
     wake: Notify,
+    /// The pods that the table has rules for.
+    isolated: Mutex<BTreeSet<Ipv4Addr>>,
 }
 
 // === impl Isolation ===
@@ -77,7 +81,6 @@ impl Isolation {
     pub fn new(node: &str, names: &Names, dns: Option<Ipv4Addr>) -> Arc<Self> {
         Arc::new(Self {
             node: node.to_owned(),
-            started: clock::now(),
             table: table_name(names),
             dns,
             policies: Cache::new(&[]),
@@ -87,18 +90,17 @@ impl Isolation {
             asked: AtomicU64::new(0),
             written: watch::Sender::new(0),
             wake: Notify::new(),
+            isolated: Mutex::default(),
         })
     }
 
     /// Returns once the rules of a pod are in force that has just been given this address.
     pub async fn isolate(&self, pod: &Pod, address: &str) -> Result<(), String> {
         let Ok(address) = address.parse::<Ipv4Addr>() else { return Ok(()) };
-        let known =
-            tokio::time::timeout_at(self.started + RULES_WAIT_MAX, self.policies.wait_synced());
-        if known.await.is_err() {
-            // An API server that does not serve policies, or not to nodes.
-            tracing::warn!("a pod starts although its network policies are not known");
-            return Ok(());
+        if tokio::time::timeout(RULES_WAIT_MAX, self.policies.wait_synced()).await.is_err() {
+            return Err("the pod's network policies are not known: the node has not been able to \
+                        list NetworkPolicies"
+                .to_owned());
         }
         if self.policies.is_empty() {
             return Ok(());
@@ -119,57 +121,62 @@ impl Isolation {
             self.starting.lock().remove(&uid);
             return Err("the pod's network policies are not in force".to_owned());
         }
+        let is_isolated = self.isolated.lock().contains(&address);
+        if is_isolated && !filter_bridges().await {
+            self.starting.lock().remove(&uid);
+            let why = "without the kernel module br_netfilter, network policies do not apply between \
+                       the pods of a node";
+            return Err(why.to_owned());
+        }
         Ok(())
     }
 
     /// Keeps the table until the shutdown. It stays then: containers go on.
-    pub async fn run(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
-        let config = watcher::Config::default;
+    pub async fn run(
+        self: Arc<Self>,
+        client: kube::Client,
+        monitor: Arc<Monitor>,
+        shutdown: Shutdown,
+    ) {
         let (this, api) = (self.clone(), kube::Api::all(client.clone()));
         self.policies.subscribe(move |_| this.wake.notify_one());
-        let stop = || shutdown.clone();
-        spawn_watch("agent-networkpolicies", api, config(), self.policies.clone(), stop());
+        let (config, cache) = (watcher::Config::default(), self.policies.clone());
+        spawn_watch("agent-networkpolicies", api, config, cache, shutdown.clone());
         tokio::select! {
-            () = shutdown.wait() => return,
-            () = self.policies.wait_synced() => {}
+            () = shutdown.wait() => {}
+            () = self.keep_table(&client, &monitor, &shutdown) => {}
         }
-        let mut is_following = false;
-        let (mut rules, mut leftovers) = (None, Leftovers::default());
+    }
+
+    async fn keep_table(
+        self: &Arc<Self>,
+        client: &kube::Client,
+        monitor: &Monitor,
+        shutdown: &Shutdown,
+    ) {
+        self.policies.wait_synced().await;
+        let (mut is_following, mut changes) = (false, monitor.rules());
+        let (mut rules, mut leftovers, mut table) = (None, Leftovers::default(), None);
         let mut anew = clock::now() + ANEW_EVERY;
         loop {
-            if !is_following && !self.policies.is_empty() {
+            // One list for both steps: rules must not be planned for policies whose pods are unknown.
+            let asked = self.asked.load(Ordering::SeqCst);
+            let policies = self.policies.all();
+            if !is_following && !policies.is_empty() {
                 is_following = true;
-                let this = self.clone();
-                self.pods.subscribe(move |_| this.wake.notify_one());
-                let api = kube::Api::all(client.clone());
-                spawn_watch("agent-all-pods", api, config(), self.pods.clone(), stop());
-                let this = self.clone();
-                self.namespaces.subscribe(move |change| {
-                    let labels =
-                        |it: &Option<Arc<Namespace>>| Some(it.as_ref()?.metadata.labels.clone());
-                    if labels(&change.old) != labels(&change.new) {
-                        this.wake.notify_one();
-                    }
-                });
-                let api = kube::Api::all(client.clone());
-                spawn_watch("agent-namespaces", api, config(), self.namespaces.clone(), stop());
-                tokio::select! {
-                    () = shutdown.wait() => return,
-                    () = async {
-                        self.pods.wait_synced().await;
-                        self.namespaces.wait_synced().await;
-                    } => {}
-                }
+                self.follow_pods(client, shutdown).await;
+                continue;
             }
-            let (began, asked) = (clock::now(), self.asked.load(Ordering::SeqCst));
+            let began = clock::now();
             if began >= anew {
                 (rules, anew) = (None, began + ANEW_EVERY);
             }
             let this = self.clone();
-            let Ok(wanted) = tasks::blocking(move || this.rules()).await else { return };
+            let Ok(wanted) = tasks::blocking(move || this.rules(policies)).await else { return };
             let mut due = anew;
-            match self.write(rules.take(), &wanted, &mut leftovers).await {
+            match self.write(rules.take(), &wanted, &mut leftovers, &mut table).await {
                 Ok(()) => {
+                    *self.isolated.lock() = wanted.pods.keys().map(|(_, pod)| *pod).collect();
                     rules = Some(wanted);
                     self.written.send_replace(asked);
                 }
@@ -179,17 +186,42 @@ impl Isolation {
                 }
             }
             let pause = PAUSE.max((clock::now() - began) * SHARE);
+            let woken = async {
+                self.wake.notified().await;
+                tokio::time::sleep_until(began + pause).await;
+            };
             tokio::select! {
-                () = shutdown.wait() => return,
                 () = tokio::time::sleep_until(due) => {}
-                () = self.wake.notified() => tokio::time::sleep_until(began + pause).await,
+                () = woken => {}
+                () = lost(table.as_ref(), &mut changes) => {
+                    tracing::warn!("the table of network policies was removed; restoring it");
+                    rules = None;
+                }
             }
         }
     }
 
+    /// Starts to watch all pods and namespaces, and returns once they are listed.
+    async fn follow_pods(self: &Arc<Self>, client: &kube::Client, shutdown: &Shutdown) {
+        let (config, this) = (watcher::Config::default, self.clone());
+        self.pods.subscribe(move |_| this.wake.notify_one());
+        let api = kube::Api::all(client.clone());
+        spawn_watch("agent-all-pods", api, config(), self.pods.clone(), shutdown.clone());
+        let this = self.clone();
+        self.namespaces.subscribe(move |change| {
+            let labels = |it: &Option<Arc<Namespace>>| Some(it.as_ref()?.metadata.labels.clone());
+            if labels(&change.old) != labels(&change.new) {
+                this.wake.notify_one();
+            }
+        });
+        let api = kube::Api::all(client.clone());
+        spawn_watch("agent-namespaces", api, config(), self.namespaces.clone(), shutdown.clone());
+        self.pods.wait_synced().await;
+        self.namespaces.wait_synced().await;
+    }
+
     /// The rules as they should be now.
-    fn rules(&self) -> Rules {
-        let policies = self.policies.all();
+    fn rules(&self, policies: Vec<Arc<NetworkPolicy>>) -> Rules {
         if policies.is_empty() {
             return Rules::default();
         }
@@ -216,13 +248,18 @@ impl Isolation {
         old: Option<Rules>,
         new: &Rules,
         leftovers: &mut Leftovers,
+        written: &mut Option<Written>,
     ) -> Result<(), Error> {
         if old.as_ref() == Some(new) && *leftovers == Leftovers::default() {
             return Ok(());
         }
         match old.filter(|old| *old != Rules::default() && *new != Rules::default()) {
             None => {
+                *written = None;
                 nft(&table::whole(&self.table, new)).await?;
+                if *new != Rules::default() {
+                    *written = Some(Written::note(IPV4, &self.table, "to-pods").await);
+                }
                 *leftovers = Leftovers::default();
             }
             Some(old) => {
@@ -236,6 +273,18 @@ impl Isolation {
         }
         Ok(())
     }
+}
+
+/// Resolves when the table, if there is one, has been removed or replaced.
+async fn lost(table: Option<&Written>, changes: &mut watch::Receiver<()>) {
+    // It checks first: an earlier call may have been cancelled after it had seen a change.
+    while let Some(table) = table {
+        if table.is_lost().await {
+            return;
+        }
+        let _ = changes.changed().await;
+    }
+    std::future::pending::<()>().await;
 }
 
 /// Removes the table, once no agent runs here any more.

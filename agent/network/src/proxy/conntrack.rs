@@ -7,30 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::OwnedFd;
-use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
-};
+use rustix::net::{SendFlags, send};
 
 use super::plan::Front;
-
-/// Longest wait for the kernel's next piece of the list.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The kernel's pieces have at most 32 KiB.
-const PIECE_BYTES: usize = 64 << 10;
+use crate::netlink::{self, IPV4, REQUEST, attribute, attributes, message};
 
 const SUBSYSTEM: u16 = 1 << 8;
 const GET: u16 = SUBSYSTEM | 1;
 const DELETE: u16 = SUBSYSTEM | 2;
-const REQUEST: u16 = 1;
-const DUMP: u16 = 0x300;
-const ERROR: u16 = 2;
-const DONE: u16 = 3;
-const HEADER_BYTES: usize = 16;
-const FAMILY_BYTES: usize = 4;
 const UDP: u8 = 17;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
@@ -54,7 +40,7 @@ pub(super) fn forget(fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> Result
     let socket = dump(|entry| gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts))))?;
     for flow in &gone {
         // One that has ended meanwhile is as good; there is no answer to wait for.
-        send(&socket, &message(DELETE, REQUEST, &flow.tuple), SendFlags::empty())?;
+        send(&socket, &message(DELETE, REQUEST, IPV4, &flow.tuple), SendFlags::empty())?;
     }
     Ok(gone.len())
 }
@@ -80,22 +66,9 @@ fn assured_client(entry: &[u8]) -> Option<Ipv4Addr> {
 
 /// Visits the attributes of each IPv4 entry, and returns the socket for further requests.
 fn dump(mut visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
-    let flags = SocketFlags::CLOEXEC;
-    let netfilter = Some(netlink::NETFILTER);
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, netfilter)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
-    send(&socket, &message(GET, REQUEST | DUMP, &[]), SendFlags::empty())?;
-    let mut piece = vec![0; PIECE_BYTES];
-    loop {
-        let (length, _) = recv(&socket, &mut piece[..], RecvFlags::empty())?;
-        for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
-            match kind {
-                DONE => return Ok(socket),
-                ERROR => return Err(Errno::IO),
-                _ => visit(body.get(FAMILY_BYTES..).unwrap_or_default()),
-            }
-        }
-    }
+    let socket = netlink::netfilter()?;
+    netlink::dump(&socket, (GET, IPV4), &[], |_, entry| visit(entry))?;
+    Ok(socket)
 }
 
 fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> bool {
@@ -109,48 +82,6 @@ fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> bo
             fronts.get(&(None, port)).is_some_and(|ends| flow.asked != flow.answers && !has(ends))
         }
     }
-}
-
-fn message(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
-    let length = HEADER_BYTES + FAMILY_BYTES + attributes.len();
-    let mut message = Vec::with_capacity(length);
-    message.extend((length as u32).to_ne_bytes());
-    message.extend(kind.to_ne_bytes());
-    message.extend(flags.to_ne_bytes());
-    // Number of the message and sender: nobody needs them.
-    message.extend([0; 8]);
-    // IPv4.
-    message.extend([2, 0, 0, 0]);
-    message.extend(attributes);
-    message
-}
-
-/// The messages in what was received: kind and body.
-fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    std::iter::from_fn(move || {
-        let length = u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?) as usize;
-        let kind = u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?);
-        let body = bytes.get(HEADER_BYTES..length)?;
-        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((kind, body))
-    })
-}
-
-/// Attributes: kind and value, and where each stands.
-fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8], &[u8])> {
-    let mut rest = bytes;
-    std::iter::from_fn(move || {
-        let length = usize::from(u16::from_ne_bytes(rest.get(..2)?.try_into().ok()?));
-        // The two highest bits say how the value is written.
-        let kind = u16::from_ne_bytes(rest.get(2..4)?.try_into().ok()?) & 0x3fff;
-        let (whole, value) = (rest.get(..length)?, rest.get(4..length)?);
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        Some((kind, value, whole))
-    })
-}
-
-fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(bytes).find(|(kind, _, _)| *kind == wanted).map(|(_, value, _)| value)
 }
 
 /// A UDP flow, if it is one.
@@ -176,6 +107,7 @@ fn end(tuple: &[u8], is_source: bool) -> Option<SocketAddrV4> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::netlink::{DONE, FAMILY_BYTES, messages};
 
     fn put(kind: u16, value: &[u8]) -> Vec<u8> {
         let mut bytes = ((value.len() + 4) as u16).to_ne_bytes().to_vec();
@@ -223,7 +155,7 @@ mod tests {
         for (protocol, asked, answers, stale) in cases {
             let original = tuple(1, protocol, client, asked);
             let body = [original.clone(), tuple(2, protocol, answers, client)].concat();
-            let sent = [message(GET, 0, &body), message(DONE, 0, &[])].concat();
+            let sent = [message(GET, 0, IPV4, &body), message(DONE, 0, IPV4, &[])].concat();
             let kinds: Vec<u16> = messages(&sent).map(|(kind, _)| kind).collect();
             assert_eq!(kinds, [GET, DONE]);
             let (_, body) = messages(&sent).next().unwrap();

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use ipnet::Ipv4Net;
 
 use super::dns::DnsServer;
+use super::reserved::{SETS, SKIP};
 
 /// What of the table does not depend on services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,10 +37,10 @@ impl Frame {
         // What a flooding pod sends is not translated: the reset would come from the wrong address.
         let _ = write!(
             text,
-            "set flooding {{ type ipv4_addr; flags timeout; }}\n\
+            "{SETS}set flooding {{ type ipv4_addr; flags timeout; }}\n\
              chain forward-services {{\n\
                ip daddr @cluster-ips jump to-services\n{}\
-               ip daddr @cluster-ips return\n\
+               ip daddr @cluster-ips return\n{SKIP}\
                jump to-external\n\
                fib daddr type local jump to-node-ports\n\
              }}\n\
@@ -60,7 +61,7 @@ impl Frame {
              chain no-endpoints {{\n\
                ip saddr @flooding fib saddr type != local goto refuse\n\
                jump close-services\n\
-               ip daddr @cluster-ips goto refuse\n\
+               ip daddr @cluster-ips goto refuse\n{SKIP}\
                jump close-external\n\
                ip daddr @announced goto refuse\n\
                fib daddr type local jump close-node-ports\n\
@@ -83,8 +84,9 @@ impl Frame {
             "chain guard {{\n\
                type filter hook prerouting priority -110; policy accept;\n\
                ip daddr 127.0.0.0/8 iifname != \"lo\" drop\n\
-               ct state new ip daddr != @cluster-ips ip daddr . {port} @guarded goto check-source\n\
+               ct state new ip daddr != @cluster-ips ip daddr . {port} @guarded goto guard-port\n\
              }}\n\
+             chain guard-port {{\n{SKIP}goto check-source\n}}\n\
              chain nat-postrouting {{\n\
                type nat hook postrouting priority 100; policy accept;\n\
                ct status dnat meta priority set none\n{}\

@@ -11,6 +11,7 @@ use crate::Names;
 use crate::command::command;
 
 const ROUTE_LOOPBACK: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
+const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 const FILTER_BRIDGES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 const FILTER_BRIDGES_V6: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
 const CONNTRACK_COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
@@ -43,7 +44,7 @@ pub(super) fn route_loopback(names: &Names) {
 }
 
 /// Whether packets between pods of one node pass the kernel's tables, if need be from now on.
-pub(super) async fn filter_bridges() -> bool {
+pub(crate) async fn filter_bridges() -> bool {
     if !Path::new(FILTER_BRIDGES).exists() {
         // Without the module there is another way, which costs the pods' addresses.
         let _ = command("modprobe").args(["--quiet", "br_netfilter"]).status().await;
@@ -53,12 +54,21 @@ pub(super) async fn filter_bridges() -> bool {
     enable(FILTER_BRIDGES)
 }
 
+/// Turns the settings on again that `sysctl --system` or a firewall may have turned off.
+pub(crate) fn keep_settings() {
+    for setting in [FILTER_BRIDGES, FILTER_BRIDGES_V6, FORWARD] {
+        if !is_on(setting) {
+            // The first attempt has reported why it fails.
+            let _ = std::fs::write(setting, "1");
+        }
+    }
+}
+
 /// Turns IP forwarding on. The bridge plugin does so only with the node's first pod, and node ports
 /// must lead to other nodes before that.
 pub(super) fn enable_forwarding() {
-    const SETTING: &str = "/proc/sys/net/ipv4/ip_forward";
-    if !is_on(SETTING)
-        && let Err(error) = std::fs::write(SETTING, "1")
+    if !is_on(FORWARD)
+        && let Err(error) = std::fs::write(FORWARD, "1")
     {
         tracing::warn!(%error, "cannot enable IP forwarding");
     }

@@ -12,6 +12,7 @@
 //! sets.rs        PURE: the maps from an address to a pool
 //! pools.rs       PURE: the maps from a pool to an endpoint; session affinity
 //! dns.rs         PURE: the way to the cluster DNS, and to other nodes while this one does not answer
+//! reserved.rs    PURE: the cluster's own ports, which no Service gets
 //! frame.rs       PURE: the chains that the kernel calls
 //! table.rs       PURE: all services → one transaction for `nft`
 //! conntrack.rs   flows of UDP that lead to endpoints which are gone
@@ -26,9 +27,10 @@ mod endpoints;
 mod flood;
 mod frame;
 mod health;
-mod kernel;
+pub(crate) mod kernel;
 mod plan;
 mod pools;
+mod reserved;
 mod sets;
 mod table;
 #[cfg(test)]
@@ -39,12 +41,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Node;
 use kijabi_client::Key;
-use kijabi_client::cache::{Cache, spawn_watch};
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
-use kube::runtime::watcher;
 use tokio::sync::{Notify, oneshot, watch};
 
 pub use self::dns::DnsServer;
@@ -53,16 +52,18 @@ use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
 use self::table::{Table, TableDiff};
+use crate::netlink::IPV4;
 use crate::nft::nft;
+use crate::nodes::SeenNode;
+use crate::ruleset::Written;
 use crate::services::{Changes, Directory};
-use crate::{Error, Names};
+use crate::{Error, Monitor, Names, ReservedPorts};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How often it is looked whether somebody has removed the table.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Wait after a transaction that was refused; doubled up to [`LOOK_EVERY`].
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Wait after a transaction that was refused; doubled up to [`RETRY_MAX`].
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// What the proxy of one node needs.
 pub struct Proxy {
@@ -70,8 +71,6 @@ pub struct Proxy {
     pub node: String,
     /// The names of the table and of this node's devices.
     pub names: Names,
-    /// The API.
-    pub client: kube::Client,
     /// The Services and their endpoints.
     pub directory: Directory,
     /// The range of all pods.
@@ -84,6 +83,10 @@ pub struct Proxy {
     pub dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
     /// The port of `/healthz` and `/livez`.
     pub health_port: Option<u16>,
+    /// The ports that no Service gets on node addresses.
+    pub reserved: ReservedPorts,
+    /// Tells when rules change, and is told when they cannot be written.
+    pub monitor: Arc<Monitor>,
     /// How the agent follows and restarts the proxy.
     pub control: Arc<Control>,
 }
@@ -102,8 +105,8 @@ struct State {
     table: Table,
     around: Around,
     frame: Frame,
-    /// The next transaction makes the whole table anew.
-    is_unknown: bool,
+    /// Without it, the next transaction writes the whole table.
+    written: Option<Written>,
 }
 
 // === impl Proxy ===
@@ -124,10 +127,12 @@ impl Proxy {
     }
 
     async fn keep_table(&mut self, ready: oneshot::Sender<()>, shutdown: &Shutdown) {
-        let changes = self.directory.changes();
-        let nodes = self.watch_node(changes.clone(), shutdown);
+        let (changes, mut rules) = (self.directory.changes(), self.monitor.rules());
+        let told = changes.clone();
+        self.directory.on_node_change(move || told.add([reserved_key()]));
         self.directory.wait_synced().await;
-        changes.add(self.all_services());
+        self.directory.nodes.wait_synced().await;
+        changes.add(self.all_services().into_iter().chain([reserved_key()]));
         let mut state = self.initial_state().await;
         if let Some(pods) = state.frame.cluster {
             let limiting = flood::run(state.frame.table.clone(), pods);
@@ -138,55 +143,59 @@ impl Proxy {
             servers.serve_health(port).await;
         }
         let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
-        let mut next_look = clock::now() + LOOK_EVERY;
         loop {
             let began = clock::now();
-            let (zone, is_draining) = zone_and_draining(nodes.all().first().map(AsRef::as_ref));
-            if zone != state.around.place.zone {
-                state.around.place.zone = zone;
-                changes.add(self.all_services());
+            if self.sync(&changes, &mut state, &mut servers).await {
+                if let Some(ready) = ready.take() {
+                    kernel::enable_forwarding();
+                    kernel::size_conntrack();
+                    kernel::route_loopback(&self.names);
+                    // Nobody may wait for it any more.
+                    let _ = ready.send(());
+                }
+                retry = RETRY_AFTER;
+            } else {
+                tokio::time::sleep(retry).await;
+                retry = (retry * 2).min(RETRY_MAX);
+                continue;
             }
-            servers.health.lock().is_draining = is_draining;
-            servers.health.lock().sync_started();
-            let change = self.plan(changes.take(), &mut state);
-            let health =
-                change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
-            let written = state.write(change).await;
-            self.control.is_synced.send_if_modified(|is_synced| {
-                std::mem::replace(is_synced, written.is_ok()) != written.is_ok()
-            });
-            let due = match written {
-                Ok(()) => {
-                    servers.health.lock().sync_succeeded();
-                    if let Some(ready) = ready.take() {
-                        kernel::enable_forwarding();
-                        kernel::size_conntrack();
-                        kernel::route_loopback(&self.names);
-                        // Nobody may wait for it any more.
-                        let _ = ready.send(());
-                    }
-                    retry = RETRY_AFTER;
-                    next_look
-                }
-                Err(error) => {
-                    tracing::error!(%error, "services are not forwarded as they should be");
-                    retry = (retry * 2).min(LOOK_EVERY);
-                    next_look.min(clock::now() + retry / 2)
-                }
-            };
-            servers.update(health).await;
             tokio::select! {
-                () = tokio::time::sleep_until(due) => {
-                    if clock::now() >= next_look {
-                        next_look = clock::now() + LOOK_EVERY;
-                        state.is_unknown |= !is_there(&state.frame.table).await;
+                _ = rules.changed() => {
+                    if let Some(written) = &state.written && written.is_lost().await {
+                        tracing::warn!("the table of Services was removed; restoring it");
+                        state.written = None;
                     }
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
                 Ok(()) = self.dns_standbys.changed() => {}
-                () = self.control.resync.notified() => state.is_unknown = true,
+                () = self.control.resync.notified() => state.written = None,
             }
         }
+    }
+
+    /// Writes what has changed, and returns whether the kernel took it.
+    async fn sync(&self, changes: &Changes, state: &mut State, servers: &mut Servers) -> bool {
+        let own = self.directory.nodes.get(&Key::new("", self.node.clone()));
+        let (zone, is_draining) = zone_and_draining(own.as_deref());
+        if zone != state.around.place.zone {
+            state.around.place.zone = zone;
+            changes.add(self.all_services());
+        }
+        servers.health.lock().is_draining = is_draining;
+        servers.health.lock().sync_started();
+        let change = self.plan(changes.take(), state);
+        let health = change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
+        let written = state.write(change).await;
+        self.monitor.report("load the rules of Services", &written);
+        self.control.is_synced.send_if_modified(|is_synced| {
+            std::mem::replace(is_synced, written.is_ok()) != written.is_ok()
+        });
+        match &written {
+            Ok(()) => servers.health.lock().sync_succeeded(),
+            Err(error) => tracing::error!(%error, "services are not forwarded as they should be"),
+        }
+        servers.update(health).await;
+        written.is_ok()
     }
 
     fn all_services(&self) -> Vec<Key> {
@@ -196,7 +205,18 @@ impl Proxy {
     /// Brings the table up to date with these services and the DNS standbys.
     fn plan(&self, changed: impl IntoIterator<Item = Key>, state: &mut State) -> TableDiff {
         let mut change = TableDiff::default();
+        let api = Key::new("default", "kubernetes");
         for key in changed {
+            if key == api || key == reserved_key() {
+                let (nodes, slices) = (self.directory.nodes.all(), self.directory.slices_of(&api));
+                let addresses = nodes.iter().flat_map(|it| it.addresses());
+                let rules =
+                    reserved::rules(&self.reserved, addresses, slices.iter().map(AsRef::as_ref));
+                state.table.set(&reserved_key(), rules, &mut change);
+            }
+            if key == reserved_key() {
+                continue;
+            }
             let service = self.directory.services.get(&key);
             let slices = self.directory.slices_of(&key);
             let slices = slices.iter().map(AsRef::as_ref);
@@ -217,7 +237,7 @@ impl Proxy {
             table: Table::default(),
             around: Around { place, cluster: self.cluster },
             frame: self.frame().await,
-            is_unknown: true,
+            written: None,
         }
     }
 
@@ -232,54 +252,37 @@ impl Proxy {
             dns: self.dns,
         }
     }
-
-    /// Watches this node's Node, and wakes the proxy when a change matters to it.
-    fn watch_node(&self, changes: Arc<Changes>, shutdown: &Shutdown) -> Arc<Cache<Node>> {
-        let nodes = Cache::<Node>::new(&[]);
-        nodes.subscribe(move |change| {
-            if zone_and_draining(change.old.as_deref()) != zone_and_draining(change.new.as_deref())
-            {
-                changes.add([]);
-            }
-        });
-        let own = watcher::Config::default().fields(&format!("metadata.name={}", self.node));
-        spawn_watch(
-            "proxy-node",
-            kube::Api::all(self.client.clone()),
-            own,
-            nodes.clone(),
-            shutdown.clone(),
-        );
-        nodes
-    }
 }
 
 /// The node's zone, and whether it is about to be removed.
-fn zone_and_draining(node: Option<&Node>) -> (Option<String>, bool) {
+fn zone_and_draining(node: Option<&SeenNode>) -> (Option<String>, bool) {
     let Some(node) = node else { return (None, false) };
     let zone = node.metadata.labels.as_ref().and_then(|it| it.get("topology.kubernetes.io/zone"));
-    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let is_draining = node.metadata.deletion_timestamp.is_some()
-        || taints.any(|it| it.key == "ToBeDeletedByClusterAutoscaler");
+        || node.has_taint("ToBeDeletedByClusterAutoscaler");
     (zone.cloned(), is_draining)
+}
+
+/// Stands for the reserved ports in the table. No Service is without a namespace.
+fn reserved_key() -> Key {
+    Key::new("", "reserved-ports")
 }
 
 // === impl State ===
 
 impl State {
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
-        let mut flows = if self.is_unknown {
+        // Until the transaction is through, nobody knows what the kernel has.
+        let mut flows = if let Some(written) = self.written.take() {
+            nft(&self.table.commands(&self.frame.table, &change)).await?;
+            self.written = Some(written);
+            change.flows
+        } else {
             nft(&self.table.whole(&self.frame)).await?;
+            self.written = Some(Written::note(IPV4, &self.frame.table, "forward-services").await);
             tracing::info!(table = self.frame.table, "wrote the rules of all Services");
             self.table.flows()
-        } else {
-            let commands = self.table.commands(&self.frame.table, &change);
-            // Until it is through, nobody knows what the kernel has.
-            self.is_unknown = true;
-            nft(&commands).await?;
-            change.flows
         };
-        self.is_unknown = false;
         if let Some(DnsServer { service, port, .. }) = self.frame.dns
             && let Some(endpoints) = flows.get_mut(&(Some(service), 53))
             && endpoints.is_empty()
@@ -312,8 +315,16 @@ fn table_name(names: &Names) -> String {
     format!("{}-services", names.nft_table())
 }
 
-async fn is_there(table: &str) -> bool {
-    // Changes nothing, and fails without the table. Any listing would make `nft` load all elements,
-    // which takes seconds with thousands of services.
-    nft(&format!("add chain ip {table} refuse\n")).await.is_ok()
+/// The transaction for a table without Services, which uses every feature of nftables that the proxy needs.
+pub(crate) fn sample_table() -> String {
+    let (address, pods) = (Ipv4Addr::new(192, 0, 2, 1), "192.0.2.0/24".parse().ok());
+    Table::default().whole(&Frame {
+        table: "kijabi-preflight".to_owned(),
+        bridge: "kj0".to_owned(),
+        tunnel: "kjt0".to_owned(),
+        cluster: pods,
+        own: pods,
+        bridge_is_filtered: true,
+        dns: Some(DnsServer { service: address, port: 53, address: None, standby: Some(address) }),
+    })
 }

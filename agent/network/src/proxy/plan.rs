@@ -18,6 +18,7 @@ use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
 use crate::cidr;
 use crate::dns::STANDBY_PORT;
+use crate::services::has_node_addresses;
 
 /// What the table has for one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,7 +84,7 @@ pub(super) fn rules<'a>(
     rules.elements.insert((Group::ClusterIps, address.to_string()), named);
     let balancers = balancers(service);
     let notes = service.metadata.annotations.as_ref();
-    if notes.is_some_and(|notes| notes.contains_key(ANNOUNCED_BY)) {
+    if notes.is_some_and(|notes| notes.contains_key(ANNOUNCED_BY)) && !has_node_addresses(service) {
         let own = balancers.iter().map(|it| ((Group::Announced, it.to_string()), Entry::Member));
         rules.elements.extend(own);
     }

@@ -40,6 +40,9 @@ pub(super) enum Group {
     DnsStandbys,
     /// The same address, if there are such nodes.
     DnsReplicated,
+    /// The addresses of all nodes, and the ports that no Service gets there.
+    NodeAddresses,
+    ReservedPorts,
 }
 
 /// What a service has under one key of a group. `P` names a pool.
@@ -100,6 +103,8 @@ impl Group {
             Self::Outside => "outside",
             Self::DnsStandbys => "dns-standbys",
             Self::DnsReplicated => "dns-replicated",
+            Self::NodeAddresses => "node-addresses",
+            Self::ReservedPorts => "reserved-ports",
         }
     }
 

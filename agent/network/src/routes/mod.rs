@@ -1,49 +1,55 @@
-//! The way to the pods of other nodes: plain routes on one network, VXLAN (RFC 7348) between them.
+//! The way to the pods of other nodes: VXLAN (RFC 7348), or plain routes within a subnet.
 //!
-//! Owns: the routes with this agent's protocol number, and the tunnel's device. Must not know:
-//! single pods. With another network plug-in, or on one machine, there is nothing to do here.
+//! The tunnel device always exists, because the other side may choose it. Routes are recognized by
+//! their protocol number.
 
 mod plan;
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt as _, StreamExt as _};
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Node;
-use kijabi_common::tasks::Shutdown;
-use kube::runtime::{WatchStreamExt as _, reflector, watcher};
-use serde_json::Value;
-use tokio::sync::watch;
+use kijabi_common::clock;
+use tokio::sync::{Notify, watch};
 
-use self::plan::{Local, Peer, Remote, Way};
-use crate::Error;
-use crate::command::command;
+use self::plan::{Local, Remote, Way};
+use crate::links::{Links, batch};
+use crate::netlink::IPV4;
+use crate::nft::{KeptTable, delete_table, nft};
+use crate::services::Directory;
+use crate::{Backend, Error, Monitor, Names};
 
 /// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
-const PROTOCOL: u8 = 75;
+pub(crate) const PROTOCOL: &str = "75";
 /// The tunnel's network identifier and UDP port, IANA's.
 const VXLAN_ID: u32 = 75;
-const VXLAN_PORT: u16 = 4789;
+pub(crate) const VXLAN_PORT: u16 = 4789;
 /// Nodes come and go in crowds; what comes within this time is done at once.
 const SETTLE: Duration = Duration::from_millis(100);
-/// Routes that somebody has removed come back after this time.
-const AGAIN_EVERY: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// How often all neighbour and forwarding entries are written; their loss alone is not noticed.
+const REWRITE_EVERY: Duration = Duration::from_secs(60);
 
 /// One node's place among the others.
 #[derive(Clone, Debug)]
 pub struct Routes {
     /// The name of the Node.
     pub node: String,
-    /// Its address.
+    /// The names of the tunnel and its table.
+    pub names: Names,
+    /// The node's address.
     pub address: Ipv4Addr,
     /// The pods of this node.
     pub pods: Ipv4Net,
     /// The range of all pods. Nothing outside it is routed.
     pub cluster: Option<Ipv4Net>,
-    /// The name of the tunnel device.
-    pub device: String,
+    /// How this node wants to reach the others.
+    pub backend: Backend,
+    /// The MTU of the tunnel, if it is not derived from the node's interface.
+    pub mtu: Option<u16>,
+    /// Has the Nodes.
+    pub directory: Directory,
     /// Is told which other nodes can answer DNS queries in place of this one.
     pub dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
 }
@@ -51,136 +57,90 @@ pub struct Routes {
 // === impl Routes ===
 
 impl Routes {
-    /// Keeps the routes until the shutdown. They stay then: containers go on.
-    pub async fn run(self, client: kube::Client, shutdown: Shutdown) {
-        let (nodes, writer) = reflector::store::<Node>();
-        let watch = watcher(kube::Api::all(client), watcher::Config::default());
-        // What routes need not: most of a Node.
-        let watch = watch.default_backoff().modify(|node: &mut Node| {
-            node.metadata.managed_fields = None;
-            if let Some(status) = &mut node.status {
-                (status.images, status.conditions) = (None, None);
-            }
-        });
-        let mut changes = reflector(writer, watch).boxed();
-        let mut done = None;
+    /// Keeps the routes until dropped. They stay then: containers go on.
+    pub async fn run(self, monitor: Arc<Monitor>) {
+        let (mut rules, mut links) = (monitor.rules(), monitor.links());
+        let nodes = Arc::new(Notify::new());
+        let waking = nodes.clone();
+        self.directory.on_node_change(move || waking.notify_one());
+        self.directory.nodes.wait_synced().await;
+        let mut guard = KeptTable::new(IPV4, &table_name(&self.names), "input");
+        let (mut remotes, mut written) = (self.remotes(), Vec::new());
+        let (mut are_set, mut rewrite_at) = (false, clock::now() + REWRITE_EVERY);
         loop {
-            let changed = tokio::select! {
-                () = shutdown.wait() => return,
-                () = tokio::time::sleep(AGAIN_EVERY) => None,
-                change = changes.next() => change,
-            };
-            if changed.is_some() {
-                let settled = tokio::time::sleep(SETTLE);
-                tokio::pin!(settled);
-                while let Some(Some(_)) = tokio::select! {
-                    () = &mut settled => None,
-                    change = changes.next() => Some(change),
-                } {}
+            // The table comes first: the tunnel would accept packets from anybody.
+            let mut outcome = guard.ensure(plan::guard(&remotes)).await;
+            if outcome.is_ok() && !are_set {
+                outcome = self.set(&remotes, &mut written).await.map(|all| are_set = all);
             }
-            // Only reading the changes fills the store: waiting for it here would be for ever.
-            match nodes.wait_until_ready().now_or_never() {
-                None => continue,
-                Some(Err(_)) => return,
-                Some(Ok(())) => {}
-            }
-            let state = nodes.state();
-            let local = Local { name: &self.node, pods: self.pods, cluster: self.cluster };
-            let wanted = plan::remotes(local, state.iter().map(AsRef::as_ref));
-            let standbys = plan::dns_standbys(self.pods, &wanted);
-            if *self.dns_standbys.borrow() != standbys {
-                self.dns_standbys.send_replace(standbys);
-            }
-            if changed.is_some() && done.as_ref() == Some(&wanted) {
-                continue;
-            }
-            match self.set(&wanted).await {
-                Ok(()) => done = Some(wanted),
-                Err(error) => tracing::warn!(%error, "the routes to other nodes' pods are not set"),
+            monitor.report("route to the pods of other nodes", &outcome);
+            tokio::select! {
+                () = tokio::time::sleep(RETRY_AFTER), if outcome.is_err() || !are_set => {}
+                () = tokio::time::sleep_until(rewrite_at) => {
+                    (are_set, written, rewrite_at) = (false, Vec::new(), clock::now() + REWRITE_EVERY);
+                }
+                _ = rules.changed() => {}
+                _ = links.changed() => are_set = false,
+                () = nodes.notified() => {
+                    tokio::time::sleep(SETTLE).await;
+                    let before = std::mem::replace(&mut remotes, self.remotes());
+                    are_set &= before == remotes;
+                }
             }
         }
     }
 
-    async fn set(&self, wanted: &[Remote]) -> Result<(), Error> {
-        let mut peers = Vec::new();
-        for Remote { pods, address, .. } in wanted {
-            match way_to(*address).await {
-                Ok(way) => peers.push(Peer { pods: *pods, address: *address, way }),
-                // The other nodes still need their routes.
-                Err(error) => tracing::warn!(%error, %address, "no route to a node"),
+    fn local(&self) -> Local<'_> {
+        let Self { address, pods, cluster, backend, .. } = *self;
+        Local { name: &self.node, address, pods, cluster, backend }
+    }
+
+    fn remotes(&self) -> Vec<Remote> {
+        let nodes = self.directory.nodes.all();
+        let remotes = plan::remotes(self.local(), nodes.iter().map(AsRef::as_ref));
+        let standbys = plan::dns_standbys(self.pods, &remotes);
+        if *self.dns_standbys.borrow() != standbys {
+            self.dns_standbys.send_replace(standbys);
+        }
+        remotes
+    }
+
+    /// Changes what differs, and returns whether all routes are set. `written` are the nodes whose
+    /// neighbour and forwarding entries were written before.
+    async fn set(&self, remotes: &[Remote], written: &mut Vec<Remote>) -> Result<bool, Error> {
+        let (links, device) = (Links::read().await?, self.names.tunnel());
+        let mtu = self.mtu.unwrap_or_else(|| links.pod_mtu(self.address.into()));
+        let tunnel = plan::tunnel(self.local(), &links, &device, mtu);
+        if !tunnel.is_empty() {
+            written.clear();
+        }
+        let tunnel = batch("ip", &tunnel).await;
+        let peers = plan::peers(self.backend, remotes, &links);
+        let commands = plan::commands(&peers, written, &links, &device);
+        let routed = batch("bridge", &commands.bridge).await.and(batch("ip", &commands.ip).await);
+        match (tunnel, routed) {
+            (Err(error), _) if peers.iter().any(|(_, way)| *way == Way::Tunnel) => {
+                Err(Error::Config(format!("no VXLAN device (is the module vxlan there?): {error}")))
+            }
+            // One node with an unusable address must not make the others unready.
+            (_, Err(error)) => {
+                tracing::warn!(%error, "cannot route to the pods of some nodes");
+                Ok(false)
+            }
+            (_, Ok(())) => {
+                *written = remotes.to_vec();
+                Ok(true)
             }
         }
-        if peers.iter().any(|peer| peer.way == Way::Tunnel) {
-            self.make_tunnel().await?;
-        }
-        let forwards: String =
-            peers.iter().filter_map(|it| plan::forward(it, &self.device)).collect();
-        batch("bridge", &forwards).await?;
-        let mut routes: String =
-            peers.iter().map(|peer| plan::add(peer, &self.device, PROTOCOL)).collect();
-        let wanted: BTreeSet<Ipv4Net> = wanted.iter().map(|it| it.pods).collect();
-        let gone = own_routes().await?.into_iter().filter(|it| !wanted.contains(it));
-        routes.extend(gone.map(|pods| format!("route del {pods} proto {PROTOCOL}\n")));
-        batch("ip", &routes).await
-    }
-
-    async fn make_tunnel(&self) -> Result<(), Error> {
-        let device = &self.device;
-        if std::path::Path::new("/sys/class/net").join(device).exists() {
-            return Ok(());
-        }
-        let (address, hardware) = (self.address, plan::hardware_address(self.address));
-        let own = self.pods.network();
-        // The kernel takes the tunnel's own header off what fits into a packet.
-        batch(
-            "ip",
-            &format!(
-                "link add {device} address {hardware} type vxlan id {VXLAN_ID} local {address} \
-                 dstport {VXLAN_PORT} nolearning\n\
-                 addr add {own}/32 dev {device}\n\
-                 link set {device} up\n"
-            ),
-        )
-        .await
     }
 }
 
-/// Removes the routes, once no agent runs here any more.
-pub async fn remove() {
-    let _ = batch("ip", &format!("route flush proto {PROTOCOL}\n")).await;
+fn table_name(names: &Names) -> String {
+    format!("{}-tunnel", names.nft_table())
 }
 
-/// Whether the kernel would hand packets for `address` to a router.
-async fn way_to(address: Ipv4Addr) -> Result<Way, Error> {
-    let answer = ip_json(&["route", "get", &address.to_string()]).await?;
-    Ok(if answer[0]["gateway"].is_string() { Way::Tunnel } else { Way::Direct })
-}
-
-/// The ranges that this agent has set routes for.
-async fn own_routes() -> Result<Vec<Ipv4Net>, Error> {
-    let answer = ip_json(&["route", "show", "proto", &PROTOCOL.to_string()]).await?;
-    let routes = answer.as_array().into_iter().flatten();
-    Ok(routes.filter_map(|route| plan::destination(route["dst"].as_str()?)).collect())
-}
-
-async fn ip_json(arguments: &[&str]) -> Result<Value, Error> {
-    let output = command("ip").arg("-json").args(arguments).output().await;
-    let output = output.map_err(Error::file("ip"))?;
-    let failed =
-        |reason: String| Error::Command { command: format!("ip {}", arguments.join(" ")), reason };
-    if !output.status.success() {
-        return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
-    }
-    if output.stdout.is_empty() {
-        return Ok(Value::Null);
-    }
-    serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))
-}
-
-/// Runs many commands of one program at once. One that fails does not stop the others.
-async fn batch(program: &'static str, lines: &str) -> Result<(), Error> {
-    if lines.is_empty() {
-        return Ok(());
-    }
-    crate::command::with_input(program, &["-force", "-batch", "-"], lines).await
+/// Removes the routes and the tunnel's table, once no agent runs here any more.
+pub async fn remove(names: &Names) -> Result<(), Error> {
+    let _ = batch("ip", &[format!("route flush proto {PROTOCOL}")]).await;
+    nft(&delete_table(IPV4, &table_name(names))).await
 }

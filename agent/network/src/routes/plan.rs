@@ -1,14 +1,14 @@
-//! Which way leads to the pods of each other node.
-//!
-//! Owns: the decision, as data. Must not know: how a route is set.
+//! Which way leads to the pods of each other node, and the commands that make it so. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use k8s_openapi::api::core::v1::Node;
 
-use crate::cidr;
+use super::{PROTOCOL, VXLAN_ID, VXLAN_PORT};
+use crate::links::{Links, address_commands};
+use crate::nodes::SeenNode;
+use crate::{Backend, cidr};
 
 /// Nodes that answer DNS queries in place of one.
 const DNS_STANDBYS: usize = 2;
@@ -18,33 +18,26 @@ const NOT_READY_TAINTS: [&str; 2] =
 /// How packets reach another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Its address is on a network of this machine: a plain route does.
     Direct,
-    /// Routers between here and there do not know pods: packets go through the tunnel.
     Tunnel,
-}
-
-/// The pods of another node and the address behind which they are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Peer {
-    pub(super) pods: Ipv4Net,
-    pub(super) address: Ipv4Addr,
-    pub(super) way: Way,
 }
 
 /// This node, and the range that all pods are in.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Local<'a> {
     pub(super) name: &'a str,
+    pub(super) address: Ipv4Addr,
     pub(super) pods: Ipv4Net,
     pub(super) cluster: Option<Ipv4Net>,
+    pub(super) backend: Backend,
 }
 
 /// Another node whose pod range is routed to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Remote {
-    pub(super) pods: Ipv4Net,
-    pub(super) address: Ipv4Addr,
+    pods: Ipv4Net,
+    address: Ipv4Addr,
+    backend: Option<Backend>,
     is_ready: bool,
 }
 
@@ -54,35 +47,33 @@ pub(super) struct Remote {
 /// overlaps neither this node's nor an older node's.
 pub(super) fn remotes<'a>(
     local: Local<'_>,
-    nodes: impl IntoIterator<Item = &'a Node>,
+    nodes: impl IntoIterator<Item = &'a SeenNode>,
 ) -> Vec<Remote> {
-    let mut nodes: Vec<&Node> = nodes.into_iter().collect();
+    let mut nodes: Vec<&SeenNode> = nodes.into_iter().collect();
     nodes.sort_by_key(|node| (node.metadata.creation_timestamp.as_ref(), &node.metadata.name));
     // The ranges are disjoint, so only the last one that starts before a range's end can overlap it.
     let mut granted = BTreeMap::from([(local.pods.network(), (local.pods, None))]);
     for node in nodes.into_iter().filter(|it| it.metadata.name.as_deref() != Some(local.name)) {
-        let Some(pods) = pod_range(node) else { continue };
+        let Some(pods) = node.pod_range() else { continue };
         let before = granted.range(..=pods.broadcast()).next_back();
         let is_taken = before.is_some_and(|(_, (other, _))| cidr::overlap(*other, pods));
         if !is_taken && local.cluster.is_none_or(|cluster| cluster.contains(&pods)) {
             granted.insert(pods.network(), (pods, Some(node)));
         }
     }
-    granted.into_values().filter_map(|(pods, node)| remote(pods, node?)).collect()
+    let found = granted.into_values().filter_map(|(pods, node)| remote(pods, node?));
+    found.filter(|it| it.address != local.address).collect()
 }
 
-fn pod_range(node: &Node) -> Option<Ipv4Net> {
-    cidr::parse(node.spec.as_ref()?.pod_cidr.as_ref()?).ok()
-}
-
-fn remote(pods: Ipv4Net, node: &Node) -> Option<Remote> {
-    let mut addresses = node.status.as_ref()?.addresses.iter().flatten();
-    let address = addresses.find(|address| address.type_ == "InternalIP")?;
-    let address: Ipv4Addr = address.address.parse().ok()?;
-    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    let is_ready = !taints.any(|it| NOT_READY_TAINTS.contains(&it.key.as_str()));
+fn remote(pods: Ipv4Net, node: &SeenNode) -> Option<Remote> {
+    let address = node.internal_address()?;
+    let is_ready = !NOT_READY_TAINTS.iter().any(|key| node.has_taint(key));
     // Simulated nodes are at loopback: nobody is there.
-    (!address.is_loopback()).then_some(Remote { pods, address, is_ready })
+    let is_host = !(address.is_loopback()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address.is_broadcast());
+    is_host.then_some(Remote { pods, address, backend: node.backend(), is_ready })
 }
 
 /// The first pod addresses of the nodes that answer DNS queries while this one's agent does not: the
@@ -93,82 +84,149 @@ pub(super) fn dns_standbys(own: Ipv4Net, remotes: &[Remote]) -> Vec<Ipv4Addr> {
     ready.map(|it| it.pods.network()).take(DNS_STANDBYS).collect()
 }
 
-/// The destination of a route as `ip` prints it: a single address has no prefix length.
-pub(super) fn destination(text: &str) -> Option<Ipv4Net> {
-    text.parse().or_else(|_| text.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()
+/// The way to each node. Both sides choose the same, or reverse path filtering would drop replies:
+/// direct within a subnet if both want that, or if the other is of a release that knows no choice.
+pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Remote, Way)> {
+    let foreign = links.routes.iter().filter(|it| it.protocol != PROTOCOL);
+    let routes: Vec<_> =
+        foreign.filter_map(|it| Some((it.destination()?, it.is_on_link()))).collect();
+    let way = |remote: &Remote| {
+        let matching = routes.iter().filter(|(range, _)| range.contains(&remote.address));
+        let is_on_link = matching.max_by_key(|it| it.0.prefix_len()).is_some_and(|it| it.1);
+        let may = remote.backend.is_none_or(|it| it == Backend::HostGw && own == Backend::HostGw);
+        if is_on_link && may { Way::Direct } else { Way::Tunnel }
+    };
+    remotes.iter().map(|it| (*it, way(it))).collect()
 }
 
 /// The tunnel's hardware address at a node: it follows from the node's address, so that nobody has
 /// to tell it. The second bit says that it was not given out by a manufacturer.
-pub(super) fn hardware_address(node: Ipv4Addr) -> String {
+fn hardware_address(node: Ipv4Addr) -> String {
     let [a, b, c, d] = node.octets();
     format!("02:4b:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
-/// What `ip -batch` has to be told for `peer`; `tunnel` is the device.
-pub(super) fn add(peer: &Peer, tunnel: &str, protocol: u8) -> String {
-    let Peer { pods, address, way } = peer;
-    match way {
-        Way::Direct => format!("route replace {pods} via {address} proto {protocol}\n"),
-        Way::Tunnel => {
-            let (gateway, hardware) = (pods.network(), hardware_address(*address));
-            format!(
-                "neigh replace {gateway} lladdr {hardware} dev {tunnel} nud permanent\n\
-                 route replace {pods} via {gateway} dev {tunnel} onlink proto {protocol}\n"
-            )
-        }
+/// The commands for `ip -batch` that create or repair the tunnel device.
+pub(super) fn tunnel(local: Local<'_>, links: &Links, name: &str, mtu: u16) -> Vec<String> {
+    let (address, hardware) = (local.address, hardware_address(local.address));
+    let mut commands = Vec::new();
+    let mut device = links.device(name);
+    if device.take_if(|it| it.hardware_address != hardware).is_some() {
+        // The node has another address now.
+        commands.push(format!("link del {name}"));
     }
+    match device {
+        None => commands.push(format!(
+            "link add {name} address {hardware} mtu {mtu} type vxlan id {VXLAN_ID} local {address} \
+             dstport {VXLAN_PORT} nolearning"
+        )),
+        Some(it) if it.mtu != u32::from(mtu) => commands.push(format!("link set {name} mtu {mtu}")),
+        Some(_) => {}
+    }
+    commands.extend(address_commands(name, device, local.pods.network().into()));
+    commands
 }
 
-/// What `bridge -batch` has to be told: behind which node a hardware address is.
-pub(super) fn forward(peer: &Peer, tunnel: &str) -> Option<String> {
-    let hardware = hardware_address(peer.address);
-    (peer.way == Way::Tunnel)
-        .then(|| format!("fdb replace {hardware} dev {tunnel} dst {}\n", peer.address))
+/// The chain that lets only other nodes into the tunnel. Other users of the port have other identifiers.
+pub(super) fn guard(remotes: &[Remote]) -> String {
+    let addresses: BTreeSet<String> = remotes.iter().map(|it| it.address.to_string()).collect();
+    let addresses = Vec::from_iter(addresses).join(", ");
+    let stranger =
+        if remotes.is_empty() { String::new() } else { format!("ip saddr != {{ {addresses} }} ") };
+    format!(
+        "chain input {{\n\
+           type filter hook input priority -10; policy accept;\n\
+           udp dport {VXLAN_PORT} @th,96,24 {VXLAN_ID} {stranger}drop\n\
+         }}\n"
+    )
+}
+
+/// Input for `bridge -batch` and `ip -batch`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Commands {
+    pub(super) bridge: Vec<String>,
+    pub(super) ip: Vec<String>,
+}
+
+/// The commands that leave routes to exactly these peers. `written` is sorted, as [`remotes`] are.
+pub(super) fn commands(
+    peers: &[(Remote, Way)],
+    written: &[Remote],
+    links: &Links,
+    tunnel: &str,
+) -> Commands {
+    let own = links.routes.iter().filter(|it| it.protocol == PROTOCOL);
+    let mut present: BTreeMap<_, _> =
+        own.filter_map(|it| Some((it.destination()?, it.gateway))).collect();
+    let mut commands = Commands::default();
+    for (Remote { pods, address, .. }, way) in peers {
+        let gateway = if *way == Way::Direct { *address } else { pods.network() };
+        let is_routed = present.remove(pods) == Some(Some(gateway));
+        let before = written.binary_search_by_key(pods, |it| it.pods).map(|at| written[at].address);
+        let mut device = String::new();
+        if *way == Way::Tunnel && !(is_routed && before == Ok(*address)) {
+            let hardware = hardware_address(*address);
+            commands.bridge.push(format!("fdb replace {hardware} dev {tunnel} dst {address}"));
+            commands.ip.push(format!(
+                "neigh replace {gateway} lladdr {hardware} dev {tunnel} nud permanent"
+            ));
+            device = format!(" dev {tunnel} onlink");
+        }
+        if !is_routed {
+            commands
+                .ip
+                .push(format!("route replace {pods} via {gateway}{device} proto {PROTOCOL}"));
+        }
+    }
+    commands.ip.extend(present.keys().map(|pods| format!("route del {pods} proto {PROTOCOL}")));
+    commands
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::links::tests::{device, links};
 
-    fn node(name: &str, pods: &str, address: &str) -> Node {
+    fn described(name: &str, pods: &str, address: &str) -> Value {
         let address = json!([{"type": "Hostname", "address": name},
                              {"type": "InternalIP", "address": address}]);
-        let node = json!({"metadata": {"name": name}, "spec": {"podCIDR": pods},
-                          "status": {"addresses": address}});
-        serde_json::from_value(node).unwrap()
-    }
-
-    #[test]
-    fn only_other_nodes_with_pods_and_an_address_count() {
-        let mut without_pods = node("w2", "172.16.2.0/24", "192.0.2.3");
-        without_pods.spec = None;
-        let nodes = [
-            node("m1", "172.16.0.0/24", "192.0.2.1"),
-            node("w1", "172.16.1.0/24", "192.0.2.2"),
-            node("hollow-1", "172.16.3.0/24", "127.0.0.1"),
-            without_pods,
-        ];
-        assert_eq!(routed(&nodes), ["172.16.1.0/24 192.0.2.2"]);
+        json!({"metadata": {"name": name}, "spec": {"podCIDR": pods}, "status": {"addresses": address}})
     }
 
     fn local<'a>(name: &'a str, pods: &str) -> Local<'a> {
-        Local { name, pods: pods.parse().unwrap(), cluster: "172.16.0.0/16".parse().ok() }
+        let (pods, cluster) = (pods.parse().unwrap(), "172.16.0.0/16".parse().ok());
+        Local { name, address: Ipv4Addr::new(192, 0, 2, 1), pods, cluster, backend: Backend::Vxlan }
+    }
+
+    fn seen_from(name: &str, pods: &str, nodes: &[Value]) -> Vec<Remote> {
+        let nodes: Vec<SeenNode> = serde_json::from_value(json!(nodes)).unwrap();
+        remotes(local(name, pods), &nodes)
     }
 
     /// The routes of the node `m1`.
-    fn routed(nodes: &[Node]) -> Vec<String> {
-        let found = remotes(local("m1", "172.16.0.0/24"), nodes);
+    fn routed(nodes: &[Value]) -> Vec<String> {
+        let found = seen_from("m1", "172.16.0.0/24", nodes);
         found.iter().map(|it| format!("{} {}", it.pods, it.address)).collect()
     }
 
     #[test]
+    fn only_other_nodes_with_pods_and_an_address_count() {
+        let nodes = [
+            described("m1", "172.16.0.0/24", "192.0.2.1"),
+            described("w1", "172.16.1.0/24", "192.0.2.2"),
+            described("hollow-1", "172.16.3.0/24", "127.0.0.1"),
+            described("w2", "", "192.0.2.3"),
+            described("w3", "172.16.4.0/24", "0.0.0.0"),
+        ];
+        assert_eq!(routed(&nodes), ["172.16.1.0/24 192.0.2.2"]);
+    }
+
+    #[test]
     fn a_range_outside_the_cluster_or_of_another_node_gets_no_route() {
-        let created = |year: u32, mut node: Node| {
-            let time = json!(format!("{year}-01-01T00:00:00Z"));
-            node.metadata.creation_timestamp = serde_json::from_value(time).unwrap();
+        let created = |year: u32, mut node: Value| {
+            node["metadata"]["creationTimestamp"] = json!(format!("{year}-01-01T00:00:00Z"));
             node
         };
         for claimed in [
@@ -182,9 +240,9 @@ mod tests {
             "172.16.4.0/23",
         ] {
             let nodes = [
-                created(2021, node("a", claimed, "192.0.2.66")),
-                created(2020, node("b", "172.16.5.0/24", "192.0.2.2")),
-                created(2022, node("c", "172.16.4.0/24", "192.0.2.3")),
+                created(2021, described("a", claimed, "192.0.2.66")),
+                created(2020, described("b", "172.16.5.0/24", "192.0.2.2")),
+                created(2022, described("c", "172.16.4.0/24", "192.0.2.3")),
             ];
             let expected = ["172.16.4.0/24 192.0.2.3", "172.16.5.0/24 192.0.2.2"];
             assert_eq!(routed(&nodes), expected, "{claimed}");
@@ -192,45 +250,88 @@ mod tests {
     }
 
     #[test]
-    fn a_route_to_one_address_is_recognized() {
-        assert_eq!(destination("172.16.9.7"), "172.16.9.7/32".parse().ok());
-        assert_eq!(destination("172.16.9.0/24"), "172.16.9.0/24".parse().ok());
-        assert_eq!(destination("default"), None);
-    }
-
-    #[test]
     fn the_next_ready_nodes_stand_by_for_dns() {
         let named = |n: u8| (format!("n{n}"), format!("172.16.{n}.0/24"));
         let mut nodes: Vec<_> =
-            (0..5).map(named).map(|(name, pods)| node(&name, &pods, "192.0.2.1")).collect();
-        let lost = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]);
-        nodes[2].spec.as_mut().unwrap().taints = serde_json::from_value(lost).unwrap();
-        let of = |n: u8, nodes: &[Node]| -> Vec<u8> {
+            (0..5).map(named).map(|(name, pods)| described(&name, &pods, "192.0.2.9")).collect();
+        nodes[2]["spec"]["taints"] =
+            json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]);
+        let of = |n: u8, nodes: &[Value]| -> Vec<u8> {
             let (name, pods) = named(n);
-            dns_standbys(pods.parse().unwrap(), &remotes(local(&name, &pods), nodes))
-                .iter()
-                .map(|it| it.octets()[2])
-                .collect()
+            let standbys = dns_standbys(pods.parse().unwrap(), &seen_from(&name, &pods, nodes));
+            standbys.iter().map(|it| it.octets()[2]).collect()
         };
         assert_eq!([0, 3, 4].map(|n| of(n, &nodes)), [[1, 3], [4, 0], [0, 1]]);
         assert!(of(0, &nodes[..1]).is_empty());
     }
 
+    fn peer(address: &str, backend: Option<Backend>) -> Remote {
+        let (pods, address) = ("172.16.1.0/24".parse().unwrap(), address.parse().unwrap());
+        Remote { pods, address, backend, is_ready: true }
+    }
+
     #[test]
-    fn a_tunnel_needs_no_word_from_the_other_side() {
-        let (pods, address) = ("172.16.1.0/24".parse().unwrap(), Ipv4Addr::new(192, 0, 2, 2));
-        let direct = Peer { pods, address, way: Way::Direct };
-        assert_eq!(add(&direct, "t", 75), "route replace 172.16.1.0/24 via 192.0.2.2 proto 75\n");
-        assert_eq!(forward(&direct, "t"), None);
-        let tunnel = Peer { way: Way::Tunnel, ..direct };
+    fn routes_are_direct_only_within_a_subnet_and_if_the_other_side_agrees() {
+        use Backend::{HostGw, Vxlan};
+        let routes = json!([{"dst": "default", "gateway": "192.0.2.254", "dev": "eth0"},
+            {"dst": "192.0.2.0/24", "dev": "eth0"},
+            {"dst": "192.0.2.3", "gateway": "192.0.2.254", "dev": "eth0"}]);
+        let links = links(&[], routes);
+        for (own, other, address, expected) in [
+            (Vxlan, Some(Vxlan), "192.0.2.2", Way::Tunnel),
+            (Vxlan, Some(HostGw), "192.0.2.2", Way::Tunnel),
+            (HostGw, Some(Vxlan), "192.0.2.2", Way::Tunnel),
+            (HostGw, Some(HostGw), "192.0.2.2", Way::Direct),
+            (HostGw, Some(HostGw), "192.0.2.3", Way::Tunnel),
+            (Vxlan, None, "192.0.2.2", Way::Direct),
+            (Vxlan, None, "198.51.100.2", Way::Tunnel),
+        ] {
+            let found = peers(own, &[peer(address, other)], &links);
+            assert_eq!(found[0].1, expected, "{own:?} to {other:?} at {address}");
+        }
+    }
+
+    #[test]
+    fn only_what_differs_is_written() {
+        let remote = peer("192.0.2.2", None);
+        let route = |to: &str| json!({"dst": to, "gateway": "172.16.1.0", "protocol": "75"});
+        let of = |way, written: &[Remote], routes| {
+            commands(&[(remote, way)], written, &links(&[], routes), "t")
+        };
+        let new = of(Way::Tunnel, &[remote], json!([route("172.16.9.7")]));
+        assert_eq!(new.bridge, ["fdb replace 02:4b:c0:00:02:02 dev t dst 192.0.2.2"]);
         assert_eq!(
-            add(&tunnel, "t", 75),
-            "neigh replace 172.16.1.0 lladdr 02:4b:c0:00:02:02 dev t nud permanent\n\
-             route replace 172.16.1.0/24 via 172.16.1.0 dev t onlink proto 75\n"
+            new.ip,
+            [
+                "neigh replace 172.16.1.0 lladdr 02:4b:c0:00:02:02 dev t nud permanent",
+                "route replace 172.16.1.0/24 via 172.16.1.0 dev t onlink proto 75",
+                "route del 172.16.9.7/32 proto 75",
+            ]
         );
+        let routed = || json!([route("172.16.1.0/24")]);
+        assert_eq!(of(Way::Tunnel, &[remote], routed()), Commands::default());
+        assert_eq!(of(Way::Tunnel, &[peer("192.0.2.8", None)], routed()).ip, new.ip[..1]);
+        let direct = of(Way::Direct, &[remote], routed());
+        assert_eq!(direct.ip, ["route replace 172.16.1.0/24 via 192.0.2.2 proto 75"]);
+    }
+
+    #[test]
+    fn the_tunnel_follows_the_nodes_address_range_and_mtu() {
+        let with = |hardware: &str, mtu, address| {
+            let mut device = device("t", mtu, address);
+            device["address"] = json!(hardware);
+            tunnel(local("m1", "172.16.0.0/24"), &links(&[device], json!([])), "t", 1_400)
+        };
+        assert!(with("02:4b:c0:00:02:01", 1_400, "172.16.0.0/32").is_empty());
         assert_eq!(
-            forward(&tunnel, "t").unwrap(),
-            "fdb replace 02:4b:c0:00:02:02 dev t dst 192.0.2.2\n"
+            with("02:4b:c0:00:02:01", 1_500, "172.16.7.0/32"),
+            [
+                "link set t mtu 1400",
+                "address del 172.16.7.0/32 dev t",
+                "address replace 172.16.0.0/32 dev t"
+            ]
         );
+        let moved = with("02:4b:c0:00:02:09", 1_400, "172.16.0.0/32");
+        assert_eq!((moved[0].as_str(), moved.len()), ("link del t", 4));
     }
 }

@@ -39,8 +39,9 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     for device in [paths.bridge(), paths.tunnel(), paths.balancers()] {
         remove_device(&device).await;
     }
-    kijabi_network::routes::remove().await;
     for removed in [
+        kijabi_network::routes::remove(&paths.network()).await,
+        kijabi_network::firewall::remove(&paths.network()).await,
         kijabi_network::bridge::remove_masquerade(&paths.network()).await,
         kijabi_network::proxy::remove(&paths.network()).await,
         kijabi_network::policies::remove(&paths.network()).await,

@@ -37,6 +37,10 @@ pub struct Host {
     pub(crate) addons: Addons,
     pub(crate) image_mounter: Mounter,
     pub(crate) pulls: crate::image::access::Pulls,
+    /// Knows whether the pod network and the Service rules work.
+    pub(crate) network: std::sync::Arc<kijabi_network::Monitor>,
+    /// The ports that no host port may take.
+    pub(crate) reserved_ports: kijabi_network::ReservedPorts,
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.
     pub(crate) pods_exceed_memory: AtomicBool,

@@ -26,7 +26,7 @@ use self::host::Host;
 use self::status::Facts;
 use crate::api::ApiError;
 use crate::limits::{LEASE_SECONDS, NODE_REPORT_EVERY, NODE_STATUS_EVERY};
-use crate::runtime::Runtime;
+use crate::runtime::{Health, Runtime};
 use crate::time;
 
 /// How long to wait after a failed call before the next try.
@@ -123,6 +123,8 @@ impl Heartbeat {
                 .await
                 .map_err(|error| format!("container runtime is down: {error}"))
         };
+        let network = self.host.network.problem().borrow().clone();
+        let health = health.map(|it| Health { network: network.or(it.network), ..it });
         let images = self.runtime.images().await.unwrap_or_default();
         let pressure =
             self.data.as_deref().map(|data| self.host.pressure(data)).unwrap_or_default();

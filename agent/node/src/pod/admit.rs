@@ -78,6 +78,9 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
         let message = "Failed to admit pod as the OS field doesn't match node OS".to_owned();
         return Some(("PodOSNotSupported", message));
     }
+    if let Some(refusal) = reserved_port(pod, host) {
+        return Some(refusal);
+    }
     let security = spec.and_then(|it| it.security_context.as_ref());
     let sysctls = security.and_then(|it| it.sysctls.as_ref());
     let is_allowed = |name: &str| {
@@ -100,6 +103,20 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
         return Some(("SupplementalGroupsPolicyNotSupported", message.to_owned()));
     }
     None
+}
+
+/// Refuses a pod whose host port would divert one of the cluster's own ports.
+// Differs from Kubernetes: the kubelet forwards any host port.
+fn reserved_port(pod: &Pod, host: &Host) -> Option<Refusal> {
+    // On the host's network nothing is forwarded: a port that is taken cannot be bound.
+    if pod.spec.as_ref()?.host_network == Some(true) {
+        return None;
+    }
+    let wanted = spec::ports(pod);
+    let (protocol, port) = host.reserved_ports.all().find(|(protocol, port)| {
+        wanted.iter().any(|it| it.protocol == *protocol && it.host_port == i32::from(*port))
+    })?;
+    Some(("NodePorts", format!("host port {port}/{protocol} is reserved for the node itself")))
 }
 
 /// Refuses a pod that needs a host port which one of `others` holds.

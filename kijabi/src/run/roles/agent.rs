@@ -26,6 +26,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     }
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
+    config.network = args.network.options();
     config.cni = args.plugins.cni();
     config.kubelet_dir = args.plugins.root_dir.unwrap_or(config.kubelet_dir);
     config.runtime_endpoint = args.container_runtime_endpoint;

@@ -1,0 +1,159 @@
+//! The cluster's Nodes as the network sees them, and the annotations by which this one tells the
+//! others and the load balancer controller about itself.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::Ipv4Net;
+use k8s_openapi::ClusterResourceScope;
+use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_client::Key;
+use kube::api::{Patch, PatchParams};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Notify;
+
+use crate::services::Directory;
+use crate::{Backend, ReservedPorts, cidr};
+
+/// The node's [`Backend`]. Agents that lack it route directly within a subnet and have no tunnel there.
+const BACKEND: &str = "kijabi.io/pod-network";
+/// `enabled` or `disabled`: whether LoadBalancer Services may get the node's address.
+const SERVICE_LB: &str = "kijabi.io/servicelb";
+/// Lists such as `22/TCP,4789/UDP`.
+const RESERVED_PORTS: &str = "kijabi.io/reserved-ports";
+const INGRESS_PORTS: &str = "kijabi.io/ingress-ports";
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// What is read of a Node. Its images and conditions would take most of the memory.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct SeenNode {
+    pub(crate) metadata: ObjectMeta,
+    #[serde(default)]
+    spec: NodeSpec,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+struct Status {
+    #[serde(default)]
+    addresses: Vec<NodeAddress>,
+}
+
+impl kube::Resource for SeenNode {
+    type DynamicType = ();
+    type Scope = ClusterResourceScope;
+
+    fn kind((): &()) -> Cow<'_, str> {
+        "Node".into()
+    }
+
+    fn group((): &()) -> Cow<'_, str> {
+        "".into()
+    }
+
+    fn version((): &()) -> Cow<'_, str> {
+        "v1".into()
+    }
+
+    fn plural((): &()) -> Cow<'_, str> {
+        "nodes".into()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl SeenNode {
+    pub(crate) fn pod_range(&self) -> Option<Ipv4Net> {
+        cidr::parse(self.spec.pod_cidr.as_ref()?).ok()
+    }
+
+    pub(crate) fn internal_address(&self) -> Option<Ipv4Addr> {
+        self.status.addresses.iter().find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+    }
+
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.status.addresses.iter().filter_map(|it| it.address.parse().ok())
+    }
+
+    pub(crate) fn has_taint(&self, key: &str) -> bool {
+        self.spec.taints.iter().flatten().any(|it| it.key == key)
+    }
+
+    /// `None` for an agent of an earlier release. A backend of a later release uses the tunnel.
+    pub(crate) fn backend(&self) -> Option<Backend> {
+        Some(self.annotation(BACKEND)?.parse().unwrap_or_default())
+    }
+
+    fn annotation(&self, name: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+    }
+
+    /// Whether the difference matters to the network. Most updates are only heartbeats.
+    pub(crate) fn differs(&self, other: &Self) -> bool {
+        let (one, two) = (&self.metadata, &other.metadata);
+        (&self.spec, &self.status, &one.uid) != (&other.spec, &other.status, &two.uid)
+            || (&one.labels, &one.annotations) != (&two.labels, &two.annotations)
+            || one.deletion_timestamp != two.deletion_timestamp
+    }
+}
+
+/// What a node says about its network.
+#[derive(Clone, Debug)]
+pub struct Annotations {
+    /// `None` with another pod network than the built-in one.
+    pub backend: Option<Backend>,
+    /// Whether LoadBalancer Services may get the node's address.
+    pub servicelb: bool,
+    /// The ports that they cannot have.
+    pub reserved: ReservedPorts,
+    /// The TCP ports on which the built-in ingress listens while there are Ingresses for it.
+    pub ingress_ports: Vec<u16>,
+}
+
+impl Annotations {
+    /// Keeps them on the Node until dropped.
+    pub async fn publish(self, node: String, client: kube::Client, directory: Directory) {
+        let (wanted, wake) = (self.values(), Arc::new(Notify::new()));
+        let waking = wake.clone();
+        directory.on_node_change(move || waking.notify_one());
+        let (api, key) = (kube::Api::<Node>::all(client), Key::new("", node.clone()));
+        loop {
+            let is_current = directory.nodes.get(&key).is_none_or(|own| {
+                wanted.iter().all(|(name, value)| own.annotation(name) == value.as_deref())
+            });
+            let patch = Patch::Merge(json!({"metadata": {"annotations": wanted}}));
+            if is_current {
+                wake.notified().await;
+            } else {
+                if let Err(error) = api.patch(&node, &PatchParams::default(), &patch).await {
+                    tracing::warn!(%error, "cannot annotate the Node with its network settings");
+                }
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    fn values(&self) -> BTreeMap<&'static str, Option<String>> {
+        let reserved = self.reserved.all().map(|(protocol, port)| format!("{port}/{protocol}"));
+        let ingress = self.ingress_ports.iter().filter(|it| **it > 0).map(|it| format!("{it}/TCP"));
+        let list = |ports: Vec<String>| (!ports.is_empty()).then(|| ports.join(","));
+        BTreeMap::from([
+            (BACKEND, self.backend.map(|it| it.name().to_owned())),
+            (SERVICE_LB, Some(if self.servicelb { "enabled" } else { "disabled" }.to_owned())),
+            (RESERVED_PORTS, list(reserved.collect())),
+            (INGRESS_PORTS, list(ingress.collect())),
+        ])
+    }
+}

@@ -1,0 +1,192 @@
+//! Starts the parts of the node's network, and tells the heartbeat when they do not work.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_network::balancers::Balancers;
+use kijabi_network::bridge::{self, Bridge};
+use kijabi_network::dns::Sockets;
+use kijabi_network::firewall::Firewall;
+use kijabi_network::host_ports::HostPorts;
+use kijabi_network::nodes::Annotations;
+use kijabi_network::proxy::{DnsServer, Proxy};
+use kijabi_network::routes::Routes;
+use kijabi_network::services::Directory;
+use kijabi_network::{Ipv4Net, cidr};
+use tokio::sync::watch;
+
+use crate::containerd::{self, Paths};
+use crate::node::host::Host;
+use crate::pod::Shared;
+use crate::{Config, Error, components};
+
+/// How often the Node is asked for its pod range while it has none.
+const POD_CIDR_EVERY: Duration = Duration::from_secs(1);
+
+/// What the network of one node is made from.
+pub(crate) struct Network<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) paths: &'a Paths,
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) directory: &'a Directory,
+    pub(crate) shutdown: &'a Shutdown,
+}
+
+impl Network<'_> {
+    /// Starts everything but the service proxy, which is returned. On the built-in network this waits
+    /// until `node` has a pod range.
+    pub(crate) async fn start(&self, node: Node) -> Result<Proxy, Error> {
+        let Self { config, shared, directory, shutdown, .. } = *self;
+        let (names, host) = (self.paths.network(), &shared.host);
+        let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
+        self.spawn("network-monitor", host.network.clone().run());
+        self.spawn("network-condition", report_problems(host.clone()));
+        let (standbys, dns_standbys) = watch::channel(Vec::new());
+        let own = if config.owns_network() { self.pod_range(node).await? } else { None };
+        if let Some(pods) = own {
+            self.start_pod_network(pods, cluster, standbys).await?;
+        }
+        if let Some(isolation) = shared.isolation.clone() {
+            let enforcing =
+                isolation.run(config.client.clone(), host.network.clone(), shutdown.clone());
+            tasks::spawn("network-policies", enforcing);
+        }
+        let (node, device) = (config.node_name.clone(), names.balancers());
+        let balancers = Balancers { node, device, directory: directory.clone() };
+        tasks::spawn("load-balancers", balancers.run(host.network.clone(), shutdown.clone()));
+        let annotations = Annotations {
+            backend: own.map(|_| config.network.backend),
+            servicelb: !config.network.disable_servicelb,
+            reserved: host.reserved_ports.clone(),
+            ingress_ports: config.ingress_ports.clone(),
+        };
+        let (node, client) = (config.node_name.clone(), config.client.clone());
+        self.spawn("network-annotations", annotations.publish(node, client, directory.clone()));
+        let dns = self.start_dns(own);
+        let proxy = Proxy {
+            node: config.node_name.clone(),
+            names,
+            directory: directory.clone(),
+            cluster,
+            own,
+            dns,
+            dns_standbys,
+            health_port: config.proxy_health_port,
+            reserved: host.reserved_ports.clone(),
+            monitor: host.network.clone(),
+            control: Arc::default(),
+        };
+        let addons = components::report(shared.clone(), proxy.control.clone(), dns.is_some());
+        self.spawn("addon-pods", addons);
+        directory.follow(&config.client, shutdown);
+        Ok(proxy)
+    }
+
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        tasks::spawn_until(name, self.shutdown.clone(), task);
+    }
+
+    /// The node's pod range as soon as it has one; `None` after the shutdown.
+    async fn pod_range(&self, mut node: Node) -> Result<Option<Ipv4Net>, Error> {
+        let nodes: kube::Api<Node> = kube::Api::all(self.config.client.clone());
+        loop {
+            if let Some(range) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()) {
+                return Ok(Some(cidr::parse(range)?));
+            }
+            tokio::select! {
+                () = self.shutdown.wait() => return Ok(None),
+                () = tokio::time::sleep(POD_CIDR_EVERY) => {}
+            }
+            if let Ok(found) = nodes.get(&self.config.node_name).await {
+                node = found;
+            }
+        }
+    }
+
+    async fn start_pod_network(
+        &self,
+        pods: Ipv4Net,
+        cluster: Option<Ipv4Net>,
+        dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
+    ) -> Result<(), Error> {
+        let (options, address) = (&self.config.network, self.shared.node.ip);
+        let (names, monitor) = (|| self.paths.network(), || self.shared.host.network.clone());
+        if bridge::configured_range(&names()).is_some_and(|before| before != pods) {
+            self.leave_range().await?;
+        }
+        let bridge = Bridge { names: names(), address, pods, cluster, mtu: options.mtu };
+        self.spawn("pod-bridge", bridge.run(monitor()));
+        let accepted = (!options.ignore_host_firewall).then(|| cluster.unwrap_or(pods));
+        self.spawn("host-firewall", Firewall { names: names(), pods: accepted }.run(monitor()));
+        let plugins = containerd::config::cni_folder()?;
+        self.spawn("host-ports", HostPorts { names: names(), plugins, monitor: monitor() }.run());
+        if let IpAddr::V4(address) = address
+            && !address.is_loopback()
+        {
+            let routes = Routes {
+                node: self.config.node_name.clone(),
+                names: names(),
+                address,
+                pods,
+                cluster,
+                backend: options.backend,
+                mtu: options.mtu,
+                directory: self.directory.clone(),
+                dns_standbys,
+            };
+            self.spawn("routes", routes.run(monitor()));
+        }
+        Ok(())
+    }
+
+    /// Stops the sandboxes that have an address of the node's former range. Their workers start new ones.
+    async fn leave_range(&self) -> Result<(), Error> {
+        tracing::warn!("the node has another pod range; its pods get new addresses");
+        let runtime = &self.shared.runtime;
+        for uid in runtime.list().await?.keys() {
+            let Ok(observed) = runtime.observe(uid).await else { continue };
+            for sandbox in observed.sandboxes.iter().filter(|it| !it.ips.is_empty()) {
+                if let Err(error) = runtime.stop_sandbox(&sandbox.id).await {
+                    tracing::warn!(%error, uid, "cannot stop a sandbox with a former address");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
+    fn start_dns(&self, own: Option<Ipv4Net>) -> Option<DnsServer> {
+        let Self { config, directory, shutdown, .. } = *self;
+        let service = dns_service(config)?;
+        let address = match self.shared.node.ip {
+            IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
+            _ => None,
+        };
+        match Sockets::open(&self.paths.id, address) {
+            Ok(sockets) => {
+                let (port, client) = (sockets.port, config.client.clone());
+                sockets.serve(service, client, &config.cluster_domain, directory.clone(), shutdown);
+                Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network()) })
+            }
+            Err(error) => {
+                tracing::error!(%error, "this node does not answer for the cluster's names");
+                None
+            }
+        }
+    }
+}
+
+/// The address at which the agent answers DNS queries.
+pub(crate) fn dns_service(config: &Config) -> Option<Ipv4Addr> {
+    config.cluster_dns.iter().find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })
+}
+
+async fn report_problems(host: Arc<Host>) {
+    let mut problem = host.network.problem();
+    while problem.changed().await.is_ok() {
+        host.status_changed.notify_one();
+    }
+}
