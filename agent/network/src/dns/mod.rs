@@ -194,7 +194,7 @@ impl Server {
                 continue;
             };
             let (server, socket) = (self.clone(), socket.clone());
-            tasks::spawn_until("name", shutdown.clone(), async move {
+            tasks::spawn_isolated("name", shutdown.clone(), async move {
                 let _place = place;
                 if let Some(answer) = server.later(&request, false).await {
                     send(&socket, client, &request, &answer).await;
@@ -213,7 +213,7 @@ impl Server {
             };
             let Some(permit) = connections.try_acquire(client.ip()) else { continue };
             let server = self.clone();
-            tasks::spawn_until("dns-connection", shutdown.clone(), async move {
+            tasks::spawn_isolated("dns-connection", shutdown.clone(), async move {
                 let _permit = permit;
                 let _ = server.converse(stream).await;
             });

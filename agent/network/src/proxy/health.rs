@@ -153,7 +153,7 @@ async fn serve(
         // Only now: a port that nobody asks at must not hold one that others need.
         let Ok(place) = connections.clone().acquire_owned().await else { return };
         let answer = answer.clone();
-        tasks::spawn_until("health-connection", stop.clone(), async move {
+        tasks::spawn_isolated("health-connection", stop.clone(), async move {
             let service = hyper::service::service_fn(move |request: Request<Incoming>| {
                 let answer = answer(request.uri().path());
                 async move { Ok::<_, Infallible>(answer) }
