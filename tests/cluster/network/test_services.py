@@ -66,7 +66,9 @@ def test_pods_are_reachable_on_every_node(api, ips, client):
     for name in "ab":
         expect(api, client, f"{ips[name]}:{HTTP}", name)
         eventually(lambda: udp_reply(api, client, f"{ips[name]}:{UDP}") == name)
-    expect(api, client, f"{ips['b']}:{HTTP}/cgi-bin/client", ips[client])
+    # A node's own address in the tunnel is the first of its pod range.
+    source = api.nodes.get(W1)["spec"]["podCIDR"].split("/")[0] if client == "host" else ips[client]
+    expect(api, client, f"{ips['b']}:{HTTP}/cgi-bin/client", source)
 
 
 @conformance("should be able to create a functioning NodePort service")

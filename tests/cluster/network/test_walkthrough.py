@@ -53,6 +53,8 @@ def test_o12_o13_load_balancer(kubectl, module_api):
             module_api.services.patch("public", {"spec": {"loadBalancerSourceRanges": [sources]}})
             eventually(lambda: outside(f"{address}/version || true") == reply)
     finally:
+        # Without the pool it would get port 80 of the nodes.
+        kubectl("delete service public --ignore-not-found")
         kubectl(f"delete -n kube-system --ignore-not-found --wait=false -f {pools}")
 
 
