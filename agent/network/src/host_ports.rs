@@ -34,15 +34,15 @@ impl HostPorts {
     /// Keeps the rules until dropped.
     pub async fn run(self) {
         let mut changes = self.monitor.rules();
-        let mut suspects = BTreeSet::new();
+        let mut suspects = BTreeSet::<String>::new();
         // With iptables-legacy the rules are never seen. They are restored once, and not again.
-        let mut invisible = BTreeSet::new();
+        let mut invisible = BTreeSet::<String>::new();
         loop {
             changes.mark_unchanged();
             let mut missing = self.missing().await;
             invisible.retain(|id| missing.iter().any(|it| it.container_id == *id));
             missing.retain(|it| !invisible.contains(&it.container_id));
-            let (lost, new): (Vec<_>, Vec<_>) =
+            let (lost, new): (Vec<Attachment>, Vec<Attachment>) =
                 missing.into_iter().partition(|it| suspects.contains(&it.container_id));
             suspects = new.into_iter().map(|it| it.container_id).collect();
             if !lost.is_empty() {

@@ -38,22 +38,22 @@ pub(crate) fn netfilter() -> Result<OwnedFd, Errno> {
     Ok(socket)
 }
 
-/// Asks for a list, and visits the address family and the attributes of each entry.
+/// Asks for a list, and visits the attributes of each entry.
 pub(crate) fn dump(
     socket: &OwnedFd,
     (kind, family): (u16, u8),
     filter: &[u8],
-    mut visit: impl FnMut(u8, &[u8]),
+    mut visit: impl FnMut(&[u8]),
 ) -> Result<(), Errno> {
     send(socket, &message(kind, REQUEST | DUMP, family, filter), SendFlags::empty())?;
     let mut piece = vec![0; PIECE_BYTES];
     loop {
         let (length, _) = recv(socket, &mut piece[..], RecvFlags::empty())?;
         for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
-            match (kind, body.split_at_checked(FAMILY_BYTES)) {
+            match (kind, body.get(FAMILY_BYTES..)) {
                 (DONE, _) => return Ok(()),
                 (ERROR, _) | (_, None) => return Err(Errno::IO),
-                (_, Some((head, attributes))) => visit(head[0], attributes),
+                (_, Some(attributes)) => visit(attributes),
             }
         }
     }

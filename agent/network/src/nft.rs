@@ -40,17 +40,18 @@ impl KeptTable {
 
     /// Makes sure that the kernel has the table with this content.
     pub(crate) async fn ensure(&mut self, content: String) -> Result<(), Error> {
-        let Self { family, name, chain, written } = self;
+        let (family, chain) = (self.family, self.chain);
+        let Self { name, written, .. } = self;
         if let Some((_, table)) = written.as_ref().filter(|it| it.0 == content) {
             if !table.is_lost().await {
                 return Ok(());
             }
-            tracing::warn!(table = name, "a table was removed; restoring it");
+            tracing::warn!(table = name.as_str(), "a table was removed; restoring it");
         }
         *written = None;
-        let deletion = delete_table(*family, name);
-        nft(&format!("{deletion}table {} {name} {{\n{content}}}\n", family_name(*family))).await?;
-        *written = Some((content, Written::note(*family, name, chain).await));
+        let deletion = delete_table(family, name);
+        nft(&format!("{deletion}table {} {name} {{\n{content}}}\n", family_name(family))).await?;
+        *written = Some((content, Written::note(family, name, chain).await));
         Ok(())
     }
 }

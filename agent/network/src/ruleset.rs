@@ -69,13 +69,13 @@ impl Written {
         let Self { family, table, chain, .. } = self.clone();
         let read = move || {
             let (socket, mut handle, mut rules) = (netlink::netfilter()?, None, 0);
-            dump(&socket, (GET_TABLE, family), &[], |_, it| {
+            dump(&socket, (GET_TABLE, family), &[], |it| {
                 if text(it, TABLE) == table {
                     handle = Some(number(it, TABLE_HANDLE).unwrap_or_default());
                 }
             })?;
             let filter = [text_attribute(TABLE, &table), text_attribute(RULE_CHAIN, chain)];
-            dump(&socket, (GET_RULE, family), &filter.concat(), |_, _| rules += 1)?;
+            dump(&socket, (GET_RULE, family), &filter.concat(), |_| rules += 1)?;
             Ok(handle.filter(|_| rules > 0).map(|handle| (handle, rules)))
         };
         tasks::blocking(read).await.unwrap_or(Err(Errno::CANCELED))
@@ -139,7 +139,7 @@ pub(crate) fn foreign_tables() -> Result<Vec<Table>, Errno> {
     let (socket, mut found) = (netlink::netfilter()?, Vec::new());
     for (family, name) in [(IPV4, "ip"), (INET, "inet")] {
         let mut tables = Vec::new();
-        dump(&socket, (GET_TABLE, family), &[], |_, it| {
+        dump(&socket, (GET_TABLE, family), &[], |it| {
             tables.push(Table {
                 family: name,
                 name: text(it, TABLE).to_owned(),
@@ -152,14 +152,14 @@ pub(crate) fn foreign_tables() -> Result<Vec<Table>, Errno> {
         if tables.is_empty() {
             continue;
         }
-        dump(&socket, (GET_CHAIN, family), &[], |_, it| {
+        dump(&socket, (GET_CHAIN, family), &[], |it| {
             if let Some(table) = tables.iter_mut().find(|table| table.name == text(it, TABLE)) {
                 table.chains.extend(chain(it));
             }
         })?;
         for table in &mut tables {
             let filter = text_attribute(TABLE, &table.name);
-            dump(&socket, (GET_RULE, family), &filter, |_, it| table.rules.push(rule(it)))?;
+            dump(&socket, (GET_RULE, family), &filter, |it| table.rules.push(rule(it)))?;
         }
         found.append(&mut tables);
     }

@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::{
     ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{
@@ -216,6 +217,14 @@ impl Watched for ReplicaSet {
 
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] =
         &[("owner", controller_uid), ("orphan", orphan_namespace)];
+}
+
+impl Watched for Ingress {
+    const NAME: &'static str = "controllers-ingresses";
+}
+
+impl Watched for IngressClass {
+    const NAME: &'static str = "controllers-ingressclasses";
 }
 
 impl Watched for Deployment {

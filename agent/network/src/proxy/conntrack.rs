@@ -1,6 +1,6 @@
 //! Counts tracked connections, and deletes UDP flows to endpoints that a service no longer has.
 //!
-//! Owns: the few messages of `nf_conntrack_netlink` that this takes. Must not know: services. A
+//! Owns: the few requests to `nf_conntrack_netlink` that this takes. Must not know: services. A
 //! newcomer's trap: rules decide about the first packet of a flow only; the kernel remembers the rest,
 //! and a client that goes on sending would reach a pod that is gone for ever.
 
@@ -65,9 +65,9 @@ fn assured_client(entry: &[u8]) -> Option<Ipv4Addr> {
 }
 
 /// Visits the attributes of each IPv4 entry, and returns the socket for further requests.
-fn dump(mut visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
+fn dump(visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
     let socket = netlink::netfilter()?;
-    netlink::dump(&socket, (GET, IPV4), &[], |_, entry| visit(entry))?;
+    netlink::dump(&socket, (GET, IPV4), &[], visit)?;
     Ok(socket)
 }
 

@@ -98,10 +98,10 @@ pub(crate) fn start(context: &Context) {
             look();
         }
     });
-    let ingresses = caches.selected::<Ingress>("controllers-ingresses", everywhere);
+    let ingresses = caches.of::<Ingress>();
     let look = wake(&queue);
     ingresses.subscribe(move |_| look());
-    let classes = caches.selected::<IngressClass>("controllers-ingress-classes", everywhere);
+    let classes = caches.of::<IngressClass>();
     let look = wake(&queue);
     classes.subscribe(move |_| look());
     let look = wake(&queue);
@@ -127,10 +127,6 @@ pub(crate) fn start(context: &Context) {
         events: context.recorder("load-balancer"),
     });
     worker::spawn(context, caches, controller, queue, 1);
-}
-
-fn everywhere<K: kube::Resource<DynamicType = ()>>(client: Client) -> (Api<K>, watcher::Config) {
-    (Api::all(client), watcher::Config::default())
 }
 
 /// What of a node the plans depend on.
