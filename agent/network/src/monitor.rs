@@ -117,7 +117,7 @@ fn links_changed(events: &OwnedFd, buffer: &mut [u8]) -> bool {
     for _ in 0..READS_MAX {
         match recv(events, &mut *buffer, RecvFlags::empty()) {
             Ok((length, _)) => {
-                has_changed |= !netlink::messages(&buffer[..length]).all(is_of_a_pod)
+                has_changed |= !netlink::messages(&buffer[..length]).all(is_of_a_pod);
             }
             // Events were lost.
             Err(Errno::NOBUFS) => has_changed = true,

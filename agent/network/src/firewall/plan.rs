@@ -9,10 +9,13 @@ use crate::Names;
 use crate::routes::VXLAN_PORT;
 use crate::ruleset::{Chain, Hook, Table};
 
-/// What is accepted in one chain, as `iptables` and as `nft` write the match.
+/// A rule's match, as `iptables` and as `nft` write it.
+type Match = (String, String);
+
+/// What is accepted in one chain.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    matches: Vec<(String, String)>,
+    matches: Vec<Match>,
     /// How the comments of this agent's rules begin.
     prefix: String,
     /// The comment of the current ones.
@@ -53,7 +56,7 @@ impl Wanted {
 
     /// `None` if the chain is as it should be. Else the matches to add, after removing the own rules,
     /// and the index of the rule before which they belong.
-    fn change(&self, drops: bool, rules: &[Seen]) -> Option<(&[(String, String)], Option<usize>)> {
+    fn change(&self, drops: bool, rules: &[Seen]) -> Option<(&[Match], Option<usize>)> {
         let end = rules.iter().position(|it| it.is_end && !it.is_own);
         let matches = if drops || end.is_some() { &self.matches[..] } else { &[] };
         let in_force =

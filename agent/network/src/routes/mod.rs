@@ -91,8 +91,8 @@ impl Routes {
     }
 
     fn local(&self) -> Local<'_> {
-        let Self { address, pods, cluster, backend, .. } = *self;
-        Local { name: &self.node, address, pods, cluster, backend }
+        let Self { address, pods, cluster, .. } = *self;
+        Local { name: &self.node, address, pods, cluster }
     }
 
     fn remotes(&self) -> Vec<Remote> {

@@ -29,7 +29,6 @@ pub(super) struct Local<'a> {
     pub(super) address: Ipv4Addr,
     pub(super) pods: Ipv4Net,
     pub(super) cluster: Option<Ipv4Net>,
-    pub(super) backend: Backend,
 }
 
 /// Another node whose pod range is routed to it.
@@ -197,7 +196,7 @@ mod tests {
 
     fn local<'a>(name: &'a str, pods: &str) -> Local<'a> {
         let (pods, cluster) = (pods.parse().unwrap(), "172.16.0.0/16".parse().ok());
-        Local { name, address: Ipv4Addr::new(192, 0, 2, 1), pods, cluster, backend: Backend::Vxlan }
+        Local { name, address: Ipv4Addr::new(192, 0, 2, 1), pods, cluster }
     }
 
     fn seen_from(name: &str, pods: &str, nodes: &[Value]) -> Vec<Remote> {

@@ -129,8 +129,10 @@ pub(crate) fn start(context: &Context) {
     worker::spawn(context, caches, controller, queue, 1);
 }
 
+type Labels = BTreeMap<String, String>;
+
 /// What of a node the plans depend on.
-fn seen(node: &Node) -> (bool, Option<Ipv4Addr>, [Option<&BTreeMap<String, String>>; 2]) {
+fn seen(node: &Node) -> (bool, Option<Ipv4Addr>, [Option<&Labels>; 2]) {
     let maps = [node.metadata.labels.as_ref(), node.metadata.annotations.as_ref()];
     (plan::is_ready(node), on_nodes::address(node), maps)
 }
