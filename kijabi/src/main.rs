@@ -13,6 +13,7 @@ mod member;
 mod migrate;
 mod run;
 mod setup;
+mod testing;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -41,9 +42,18 @@ fn main() -> ExitCode {
     if rest.first().is_some_and(|first| first == "store") {
         return roles::store::main("kijabi store", &rest[1..]);
     }
-    let ran = cli::config_file::expand(rest).and_then(|arguments| {
-        roles::run(cli::Cli::parse_from(std::iter::once(program).chain(arguments)))
-    });
+    let ran = match cli::kube::linked(Path::new(&program)) {
+        Some(linked) => match cli::kube::parse_linked(linked, rest).transpose() {
+            Some(parsed) => parsed.and_then(roles::run),
+            None => {
+                let version = kijabi_apiserver::version::GIT_VERSION;
+                return roles::store::print(&format!("Kubernetes {version}"));
+            }
+        },
+        None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|arguments| {
+            roles::run(cli::Cli::parse_from(std::iter::once(program).chain(arguments)))
+        }),
+    };
     match ran {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -137,6 +137,18 @@ struct Context {
 }
 
 impl Context {
+    fn new(options: &Options, term: &Shutdown) -> Self {
+        let identities = Identities::new(options.client.clone(), options.anonymous_client.clone());
+        Self {
+            client: options.client.clone(),
+            identities: Arc::new(identities),
+            caches: Arc::default(),
+            term: term.clone(),
+            identity: options.identity.clone(),
+            workers: Arc::default(),
+        }
+    }
+
     /// The context of a controller that acts as the service account `name`. Its rights are those of
     /// `system:controller:NAME` in the API server's `authz/defaults/controllers.txt`.
     fn account(&self, name: &'static str) -> Self {
@@ -176,18 +188,21 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     Ok(())
 }
 
+/// Runs only the garbage collector and the deletion of namespaces, without an election, until
+/// `shutdown`. For an API server under test.
+pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    let context = Context::new(&options, &shutdown);
+    namespace::start(&context.account("namespace-controller"));
+    gc::start(&context.account("generic-garbage-collector"), Arc::default());
+    context.caches.watch(&context.client, &shutdown);
+    shutdown.wait().await;
+    Ok(())
+}
+
 /// One term of leadership: fresh caches, all controllers, until it ends. Then nothing here writes.
 async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown) {
-    let identities =
-        Arc::new(Identities::new(options.client.clone(), options.anonymous_client.clone()));
-    let context = Context {
-        client: options.client.clone(),
-        identities: identities.clone(),
-        caches: Arc::default(),
-        term: term.clone(),
-        identity: options.identity.clone(),
-        workers: Arc::default(),
-    };
+    let context = Context::new(&options, &term);
+    let identities = context.identities.clone();
     // Subscribed before the watches start, so that no change is missed.
     serviceaccount::start(&context.account("service-account-controller"));
     rootca::start(&context.account("root-ca-cert-publisher"), &options.root_ca_pem);

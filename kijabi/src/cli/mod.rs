@@ -4,8 +4,10 @@
 //! with them. A newcomer's trap: flag names follow the Kubernetes component of the same role where
 //! it has one (`--secure-port`, `--advertise-address`, `--etcd-servers`, …).
 
+mod apiserver;
 pub(crate) mod config_file;
 pub(crate) mod ingress;
+pub(crate) mod kube;
 pub(crate) mod machine;
 pub(crate) mod manual;
 pub(crate) mod network_flags;
@@ -22,7 +24,11 @@ use k8s_openapi::jiff::{self, SignedDuration};
 use crate::backup::flags as backup;
 use crate::cli::ingress::IngressPorts;
 use crate::run::serving::ServingFlags;
+use crate::testing;
 pub(crate) use security::SecurityFlags;
+
+const OTHER_FLAGS: &str = "The other flags of the Kubernetes program of this name are known, too: each \
+    is either met already, gets a warning, or is refused with the reason.";
 
 /// A cluster control plane: an etcd v3 store, a Kubernetes control plane on it, and node agents.
 #[derive(Debug, Parser)]
@@ -39,7 +45,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a whole cluster on this machine, in this process, until SIGTERM.
-    Up(Up),
+    Up(Box<Up>),
     /// Remove everything a stopped `kijabi up` left: pods, containers, network, mounts.
     Down(Down),
     /// Make this machine the first one of a cluster of many.
@@ -59,15 +65,22 @@ pub(crate) enum Command {
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
     Store,
     /// Run an API server on an etcd endpoint.
-    Apiserver(Apiserver),
+    #[command(args_override_self = true, after_help = OTHER_FLAGS)]
+    Apiserver(Box<Apiserver>),
     /// Run the scheduler.
+    #[command(args_override_self = true, after_help = OTHER_FLAGS)]
     Scheduler(Scheduler),
     /// Run the controllers.
+    #[command(args_override_self = true, after_help = OTHER_FLAGS)]
     ControllerManager(ControllerManager),
     /// Run the ingress controller.
     Ingress(Ingress),
     /// Run a node agent, or many simulated ones.
     Agent(Box<Agent>),
+    /// Write a directory for controller-runtime's KUBEBUILDER_ASSETS and print its path.
+    Envtest(testing::assets::Envtest),
+    /// Run a throwaway cluster for tests: without root, on a free port, removed when it ends.
+    TestCluster(testing::cluster::TestCluster),
     /// Make load on an etcd endpoint or a Kubernetes cluster and measure it.
     Bench(Box<kijabi_benches::load::Bench>),
     /// Save, look at and restore snapshots of a store.
@@ -123,7 +136,8 @@ pub(crate) struct ApiFlags {
     #[arg(long, default_value = "10.96.0.0/16")]
     pub(crate) service_cluster_ip_range: String,
     /// Answer unauthenticated requests as system:anonymous (403) instead of 401.
-    #[arg(long)]
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, value_parser = kube::boolean)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) anonymous_auth: bool,
     #[command(flatten)]
     pub(crate) security: SecurityFlags,
@@ -248,6 +262,8 @@ pub(crate) struct Apiserver {
     pub(crate) service_account_key_file: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) api: ApiFlags,
+    #[command(flatten)]
+    pub(crate) standalone: apiserver::StandaloneFlags,
 }
 
 #[derive(Args, Debug)]
@@ -284,9 +300,9 @@ pub(crate) struct ControllerManager {
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub(crate) use_service_account_credentials: bool,
-    /// The cluster's CA certificate, published in each namespace.
+    /// The cluster's CA certificate, published in each namespace; the kubeconfig's if not given.
     #[arg(long)]
-    pub(crate) root_ca_file: PathBuf,
+    pub(crate) root_ca_file: Option<PathBuf>,
     /// Range of all pods' addresses; each node gets a part.
     #[arg(long, default_value = "172.16.0.0/16")]
     pub(crate) cluster_cidr: String,

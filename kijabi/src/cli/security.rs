@@ -58,7 +58,9 @@ pub(crate) struct SecurityFlags {
     #[arg(long)]
     encryption_provider_config: Option<PathBuf>,
     /// Read that file again when it changes.
-    #[arg(long, requires = "encryption_provider_config")]
+    #[arg(long, requires_if("true", "encryption_provider_config"), default_value_t = false)]
+    #[arg(action = clap::ArgAction::Set, value_parser = super::kube::boolean)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encryption_provider_config_automatic_reload: bool,
     /// Ports that Services of type NodePort may have, as FIRST-LAST.
     #[arg(long, default_value = "30000-32767", value_parser = port_range)]

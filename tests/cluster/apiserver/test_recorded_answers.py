@@ -42,7 +42,6 @@ def remaining(api, case):
 def test_answers_are_those_of_kubernetes(servers):
     issuer = "--service-account-issuer=https://kubernetes.default.svc"
     api = servers.apiserver("--anonymous-auth", issuer)
-    api.storageclasses.delete("local-path")
     found = []
     for case in CASES:
         if case["method"] == "GET" and re.search("flowcontrol|apiregistration|apiextensions", case["path"]):

@@ -35,17 +35,17 @@ class Servers(contextlib.ExitStack):
         self.ca_bundle = base64.b64encode(Path(self.ca).read_bytes()).decode()
         self.cert, self.key = self.certificate("local")
 
-    def _openssl(self, name, *arguments):
+    def _openssl(self, name, *arguments, subject=""):
         cert, key = f"{self.directory}/{name}.crt", f"{self.directory}/{name}.key"
         request = "openssl req -x509 -nodes -days 1 -newkey ec -pkeyopt ec_paramgen_curve:P-256"
-        run(*request.split(), "-subj", f"/CN={name}", "-out", cert, "-keyout", key, *arguments)
+        run(*request.split(), "-subj", f"{subject}/CN={name}", "-out", cert, "-keyout", key, *arguments)
         return cert, key
 
-    def certificate(self, name):
+    def certificate(self, name, subject=""):
         """The files of a certificate and its key, for `name` and 127.0.0.1, as server or client."""
         names = ["-addext", f"subjectAltName=DNS:{name},IP:127.0.0.1"]
         leaf = ["-addext", "basicConstraints=CA:FALSE"]
-        return self._openssl(name, "-CA", self.ca, "-CAkey", self._ca_key, *names, *leaf)
+        return self._openssl(name, "-CA", self.ca, "-CAkey", self._ca_key, *names, *leaf, subject=subject)
 
     def file(self, name, content):
         """Writes a text, or anything else as JSON, and returns the path."""

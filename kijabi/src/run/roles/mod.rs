@@ -4,18 +4,22 @@
 //! newcomer's trap: the store reads its own arguments (etcd's), see [`store`].
 
 mod agent;
+mod apiserver;
 mod proxy;
 pub(crate) mod store;
 
+use std::path::Path;
+
 use anyhow::{Context as _, bail};
-use kijabi_apiserver::ApiServer;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 
 use crate::cli;
 use crate::cli::manual;
 use crate::cli::{Cli, Command};
 use crate::run::clients::{self, alone};
 use crate::run::{component, down, logging, serving, up};
-use crate::{backup, container_image, demo, setup};
+use crate::{backup, container_image, demo, setup, testing};
 
 /// Runs what the command line asks for.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
@@ -28,10 +32,12 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Completion { shell } => return manual::print_completion(shell),
         Command::ManPages { folder } => return manual::write_pages(&folder),
         Command::ContainerImage(args) => return container_image::write(&args),
+        Command::Envtest(args) => return testing::assets::write(&args),
+        Command::TestCluster(args) => return testing::cluster::main(args, &cli.log),
         _ => logging::start(&cli.log)?,
     }
     match cli.command {
-        Command::Up(args) => component::run(|shutdown| up::up(args, shutdown)),
+        Command::Up(args) => component::run(|shutdown| up::up(*args, shutdown)),
         Command::Down(args) => component::run(|_| down::down(args)),
         Command::Init(args) => component::run(|_| setup::init(*args)),
         Command::Join(args) => component::run(|_| setup::join(*args)),
@@ -39,7 +45,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Reset(args) => component::run(|_| setup::reset(args)),
         Command::Token(args) => component::run(|_| setup::token(args)),
         Command::Certs(args) => component::run(|_| setup::certs(args)),
-        Command::Apiserver(args) => component::run(|shutdown| apiserver(args, shutdown)),
+        Command::Apiserver(args) => component::run(|shutdown| apiserver::run(*args, shutdown)),
         Command::Scheduler(args) => component::run(|shutdown| scheduler(args, shutdown)),
         Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),
         Command::Ingress(args) => component::run(|shutdown| ingress(args, shutdown)),
@@ -54,6 +60,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         | Command::Kubeconfig(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }
+        | Command::Envtest(_)
+        | Command::TestCluster(_)
         | Command::ContainerImage(_) => unreachable!("handled above"),
     }
 }
@@ -76,33 +84,6 @@ async fn demo_image(args: cli::DemoImage) -> anyhow::Result<()> {
     kijabi_agent::image::import::import_into(&agent, &tar)
         .await
         .with_context(|| format!("cannot import {}", args.name))
-}
-
-async fn apiserver(
-    args: cli::Apiserver,
-    shutdown: kijabi_common::tasks::Shutdown,
-) -> anyhow::Result<()> {
-    let config = kijabi_apiserver::Config {
-        etcd_endpoints: args.etcd_servers,
-        pki_dir: args.cert_dir,
-        service_account_issuers: args.service_account_issuer,
-        api_audiences: args.api_audiences,
-        service_account_signing_key_file: args.service_account_signing_key_file,
-        service_account_key_files: args.service_account_key_file,
-        ..args.api.config()?
-    };
-    let server = ApiServer::start(config).await?;
-    tracing::info!(address = %server.local_addr(), "the API server serves");
-    if let Some(path) = &args.admin_kubeconfig {
-        kijabi_pki::write_private(path, server.pki().admin_kubeconfig()?.as_bytes())?;
-    }
-    tokio::select! {
-        () = shutdown.wait() => {
-            server.shutdown().await;
-            Ok(())
-        }
-        () = server.wait() => Err(anyhow::anyhow!("the API server stopped")),
-    }
 }
 
 async fn scheduler(
@@ -139,8 +120,7 @@ async fn controllers(
     let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
     let anonymous = component::anonymous_client(&kubeconfig, None).await?;
     args.serving.start(serving::CONTROLLER_MANAGER_PORT, anonymous.clone(), &shutdown).await?;
-    let root_ca_pem = std::fs::read_to_string(&args.root_ca_file)
-        .with_context(|| format!("cannot read {}", args.root_ca_file.display()))?;
+    let root_ca_pem = root_ca(args.root_ca_file.as_deref(), &args.kubeconfig)?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
     let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {
         cert_file,
@@ -157,6 +137,27 @@ async fn controllers(
         node_monitor_grace_period: args.node_monitor_grace_period,
     };
     alone(clients::CONTROLLERS, options, kijabi_controllers::run, shutdown).await
+}
+
+/// The CA that pods are given: that of the file, or else the one of the kubeconfig's cluster.
+fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
+    let read = |path: &Path| {
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    if let Some(file) = file {
+        return read(file);
+    }
+    let config = kube::config::Kubeconfig::read_from(kubeconfig)?;
+    let current =
+        config.contexts.iter().find(|one| Some(&one.name) == config.current_context.as_ref());
+    let name = current.and_then(|one| one.context.as_ref()).map(|context| &context.cluster);
+    let cluster = config.clusters.iter().find(|one| Some(&one.name) == name);
+    let cluster = cluster.and_then(|one| one.cluster.clone()).unwrap_or_default();
+    match (cluster.certificate_authority_data, cluster.certificate_authority) {
+        (Some(data), _) => Ok(String::from_utf8(STANDARD.decode(data)?)?),
+        (None, Some(path)) => read(Path::new(&path)),
+        (None, None) => bail!("--root-ca-file is required: the kubeconfig names no CA"),
+    }
 }
 
 /// Who this process is in a leader election: two on one host must not be taken for one. (A whole

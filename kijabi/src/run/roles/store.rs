@@ -46,7 +46,7 @@ pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
     }
 }
 
-pub(super) fn print(text: &str) -> ExitCode {
+pub(crate) fn print(text: &str) -> ExitCode {
     let mut out = std::io::stdout();
     // Whoever closed the pipe has read enough.
     let _ = writeln!(out, "{}", text.trim_end());

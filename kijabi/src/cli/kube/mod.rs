@@ -1,0 +1,182 @@
+//! The command lines of kube-apiserver, kube-scheduler and kube-controller-manager, turned into those
+//! of the subcommands that stand for them.
+//!
+//! Flags with a setting are passed on to the parser. Every other flag of Kubernetes is in a table that
+//! says whether it gets a warning or is refused.
+
+mod gates;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use anyhow::Context as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
+
+pub(crate) use self::table::boolean;
+use super::Cli;
+
+/// The names under which the binary is a program of Kubernetes, and the subcommand of each.
+pub(crate) const PROGRAMS: [(&str, &str); 3] = [
+    ("kube-apiserver", "apiserver"),
+    ("kube-controller-manager", "controller-manager"),
+    ("kube-scheduler", "scheduler"),
+];
+/// Flags for which an empty value is not the same as none.
+const EMPTY_COUNTS: [&str; 2] = ["admission-control", "requestheader-allowed-names"];
+
+/// Arguments for the parser, and what the user should be told.
+#[derive(Debug, Default)]
+struct Translated {
+    arguments: Vec<OsString>,
+    warnings: Vec<String>,
+}
+
+/// The subcommand that the binary is under this name.
+pub(crate) fn linked(program: &Path) -> Option<(&'static str, &'static str)> {
+    PROGRAMS.into_iter().find(|(name, _)| program.file_name().is_some_and(|own| own == *name))
+}
+
+/// Parses the arguments of a program of Kubernetes. `None` if they only asked for its version.
+pub(crate) fn parse_linked(
+    (program, command): (&'static str, &'static str),
+    arguments: Vec<OsString>,
+) -> anyhow::Result<Option<Cli>> {
+    if arguments.iter().any(|one| one == "--version" || one == "--version=true") {
+        return Ok(None);
+    }
+    let translated = translate(command, arguments)?;
+    let parser = Cli::command().mut_subcommand(command, |own| {
+        defaults(command, &translated.arguments)
+            .into_iter()
+            .fold(own.override_usage(format!("{program} [OPTIONS]")), |own, (id, value)| {
+                own.mut_arg(id, |flag| flag.default_value(value))
+            })
+    });
+    let all = [program, command].map(OsString::from).into_iter().chain(translated.told());
+    match parser.try_get_matches_from(all) {
+        Ok(matches) => Ok(Some(Cli::from_arg_matches(&matches)?)),
+        Err(help) if !help.use_stderr() => help.exit(),
+        Err(error) => {
+            let text = error.to_string();
+            let first = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error:");
+            Err(anyhow::anyhow!(first.split_whitespace().collect::<Vec<_>>().join(" ")))
+        }
+    }
+}
+
+/// The arguments of `kijabi`, translated if their subcommand stands for a program of Kubernetes.
+pub(crate) fn expand(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    let at = match arguments.first().and_then(|first| first.to_str()) {
+        Some("--log") => 2,
+        first => usize::from(first.is_some_and(|first| first.starts_with("--log="))),
+    };
+    let is_named =
+        |(_, command): &(&str, &str)| arguments.get(at).is_some_and(|one| one == *command);
+    if let Some((_, command)) = PROGRAMS.into_iter().find(is_named) {
+        let own = arguments.split_off(at + 1);
+        arguments.extend(translate(command, own)?.told());
+    }
+    Ok(arguments)
+}
+
+impl Translated {
+    /// Prints the warnings; logging has not started yet.
+    fn told(self) -> Vec<OsString> {
+        for warning in &self.warnings {
+            eprintln!("kijabi: warning: {warning}");
+        }
+        self.arguments
+    }
+}
+
+fn translate(command: &str, arguments: Vec<OsString>) -> anyhow::Result<Translated> {
+    let rows = table::rows(command);
+    let (mut out, mut verbosity) = (Translated::default(), 0);
+    let mut arguments = arguments.into_iter();
+    while let Some(argument) = arguments.next() {
+        let Some((name, given)) = argument.to_str().and_then(split) else {
+            out.arguments.push(argument);
+            continue;
+        };
+        let own: Vec<_> = rows.iter().filter(|row| row.name == name).collect();
+        let is_special = matches!(name.as_str(), "v" | "feature-gates")
+            || name == "runtime-config" && command == "apiserver";
+        if own.is_empty() && !is_special {
+            match given {
+                None => out.arguments.push(format!("--{name}").into()),
+                Some("") if !EMPTY_COUNTS.contains(&name.as_str()) => {}
+                Some(value) => out.arguments.push(format!("--{name}={value}").into()),
+            }
+            continue;
+        }
+        let value = match given {
+            Some(value) => value.to_owned(),
+            None if own.iter().any(|row| row.is_switch) => "true".to_owned(),
+            None => {
+                let next = arguments.next().with_context(|| format!("--{name} needs a value"))?;
+                next.to_string_lossy().into_owned()
+            }
+        };
+        match (name.as_str(), own.first()) {
+            (_, Some(first)) => {
+                let met: anyhow::Result<Vec<_>> =
+                    own.iter().map(|row| row.is_met_by(&value)).collect();
+                if !met?.contains(&true) {
+                    out.warnings.push(first.unmet(&value)?);
+                }
+            }
+            ("v", None) => {
+                verbosity = value
+                    .parse::<i32>()
+                    .with_context(|| format!("invalid value {value:?} for --v"))?;
+            }
+            ("feature-gates", None) => out.warnings.extend(gates::feature_gates(&value)?),
+            (_, None) => out.warnings.extend(gates::runtime_config(&value)?),
+        }
+    }
+    if verbosity >= 4 && !has(&out.arguments, "log") {
+        out.arguments.push(if verbosity >= 8 { "--log=trace" } else { "--log=debug" }.into());
+    }
+    Ok(out)
+}
+
+/// The name of a flag and the value that is attached to it. As in Kubernetes, `_` stands for `-`.
+fn split(argument: &str) -> Option<(String, Option<&str>)> {
+    if let Some(level) = argument.strip_prefix("-v") {
+        let level = level.strip_prefix('=').unwrap_or(level);
+        return Some(("v".to_owned(), Some(level).filter(|level| !level.is_empty())));
+    }
+    let flag = argument.strip_prefix("--")?;
+    let (name, value) = flag.split_once('=').map_or((flag, None), |(a, b)| (a, Some(b)));
+    Some((name.replace('_', "-"), value))
+}
+
+fn has(arguments: &[OsString], name: &str) -> bool {
+    arguments.iter().filter_map(|one| split(one.to_str()?)).any(|(given, _)| given == name)
+}
+
+/// Kubernetes' defaults where the subcommand has others, by the name of the field.
+fn defaults(command: &str, arguments: &[OsString]) -> Vec<(&'static str, &'static str)> {
+    let mut defaults = match command {
+        "controller-manager" => vec![("use_service_account_credentials", "false")],
+        "apiserver" => vec![
+            ("allow_privileged", "false"),
+            ("anonymous_auth", "true"),
+            ("as_kube_apiserver", "true"),
+            ("authorization_mode", "AlwaysAllow"),
+            ("cert_dir", "/var/run/kubernetes"),
+            ("cluster_defaults", "never"),
+            ("enable_bootstrap_token_auth", "false"),
+            ("service_cluster_ip_range", "10.0.0.0/24"),
+        ],
+        _ => Vec::new(),
+    };
+    // Any name, but only where proxies were asked for: the headers have defaults here.
+    if has(arguments, "requestheader-username-headers") {
+        defaults.push(("requestheader_allowed_names", ""));
+    }
+    defaults
+}

@@ -1,0 +1,82 @@
+//! The tables of Kubernetes' flags that Kijabi has no setting for, and the verdict on each.
+
+use anyhow::{bail, ensure};
+
+/// One word of a table.
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) name: &'static str,
+    pub(super) is_switch: bool,
+    /// What Kijabi does anyway.
+    own: Option<&'static str>,
+    /// `warn: WHY` or `refuse: WHY`.
+    heading: &'static str,
+}
+
+/// The rows of a subcommand; none if it stands for no program of Kubernetes.
+pub(super) fn rows(command: &str) -> Vec<Row> {
+    let (common, components) = (include_str!("common.txt"), include_str!("components.txt"));
+    let tables = match command {
+        "apiserver" => vec![common, include_str!("apiserver.txt")],
+        "scheduler" => vec![common, components, include_str!("scheduler.txt")],
+        "controller-manager" => vec![common, components, include_str!("controllers.txt")],
+        _ => Vec::new(),
+    };
+    let (mut rows, mut heading) = (Vec::new(), "");
+    for line in tables.into_iter().flat_map(str::lines) {
+        if !line.starts_with(' ') {
+            heading = line;
+            continue;
+        }
+        for word in line.split_whitespace() {
+            let (name, own) = word.split_once('=').map_or((word, None), |(a, b)| (a, Some(b)));
+            let is_switch = name.ends_with('?');
+            rows.push(Row { name: name.trim_end_matches('?'), is_switch, own, heading });
+        }
+    }
+    rows
+}
+
+/// A boolean as Go reads it.
+pub(crate) fn boolean(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err("it must be true or false".into()),
+    }
+}
+
+impl Row {
+    /// Whether `value` asks for what Kijabi does; an error if it is not of the flag's type.
+    pub(super) fn is_met_by(&self, value: &str) -> anyhow::Result<bool> {
+        let name = self.name;
+        let wrong = |why| anyhow::anyhow!("invalid value {value:?} for --{name}: {why}");
+        if self.is_switch {
+            let value = boolean(value).map_err(wrong)?;
+            return Ok(self.own.map(boolean) == Some(Ok(value)));
+        }
+        let Some(own) = self.own else { return Ok(value.is_empty()) };
+        if own.parse::<u64>().is_ok() {
+            ensure!(value.parse::<f64>().is_ok(), wrong("it must be a number".into()));
+        } else if let Ok(own) = crate::cli::duration(own) {
+            let value = if value == "0" { "0s" } else { value };
+            return Ok(crate::cli::duration(value).map_err(wrong)? == own);
+        }
+        // Only the first of the preferred address types matters.
+        let first = value.split(',').next().filter(|_| name == "kubelet-preferred-address-types");
+        Ok(value.is_empty() || first.unwrap_or(value) == own)
+    }
+
+    /// The warning about a value that is not met, or the refusal.
+    pub(super) fn unmet(&self, value: &str) -> anyhow::Result<String> {
+        let name = self.name;
+        let (verdict, why) = self.heading.split_once(": ").unwrap_or_default();
+        ensure!(verdict == "warn", "--{name} is not supported: {why}");
+        if (name, value) == ("audit-log-mode", "blocking-strict") {
+            bail!(
+                "--{name}={value} is not supported: a request goes on if its event is not logged"
+            );
+        }
+        Ok(format!("--{name}={value} has no effect: {why}"))
+    }
+}

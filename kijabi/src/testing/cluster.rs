@@ -1,0 +1,186 @@
+//! `kijabi test-cluster`: a store, an API server and controllers in a temporary directory, for as long as
+//! the parent process or a command lives.
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::net::Ipv4Addr;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use kijabi_apiserver::{ApiServer, ClusterDefaults};
+use kijabi_common::tasks::Shutdown;
+use kijabi_server::Member;
+use rustix::process::{Pid, Signal, getppid, kill_process};
+use serde_json::Value;
+
+use super::{Controllers, NODES, wait_for};
+use crate::run::{component, logging};
+
+const PARENT_POLL: Duration = Duration::from_millis(100);
+/// How long a command has between SIGTERM and SIGKILL.
+const COMMAND_STOP_MAX: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct TestCluster {
+    /// What runs beside the API server.
+    #[arg(long, env = "KIJABI_TEST_CONTROLLERS", default_value = "all")]
+    controllers: Controllers,
+    /// Simulated nodes, with `--controllers all`.
+    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u32).range(1..=4_096))]
+    nodes: u32,
+    /// Keep the store in /dev/shm instead of the temporary directory, so that no write waits for a disk.
+    #[arg(long)]
+    in_memory: bool,
+    /// Run this with KUBECONFIG set and end with its exit status. Without a command, the kubeconfig is
+    /// printed as one line of JSON and the cluster runs until its parent process ends.
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+/// Runs the cluster, removes it, and ends the process with the command's status.
+pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
+    let parent = getppid();
+    // The output is the command's: by default the cluster speaks of errors only.
+    logging::start(if log == "info" { "error" } else { log })?;
+    let base = if args.in_memory { PathBuf::from("/dev/shm") } else { std::env::temp_dir() };
+    let directory = tempfile::Builder::new().prefix("kijabi-").tempdir_in(&base);
+    let directory =
+        directory.with_context(|| format!("cannot create a directory in {}", base.display()))?;
+    let status = Cell::new(0);
+    let (args, data, kept) = (&args, directory.path(), &status);
+    component::run(|shutdown| async move {
+        let orphaned = async {
+            while getppid() == parent {
+                tokio::time::sleep(PARENT_POLL).await;
+            }
+            shutdown.trigger();
+            std::future::pending().await
+        };
+        kept.set(tokio::select! {
+            status = with_store(args, data, &shutdown) => status?,
+            never = orphaned => never,
+        });
+        Ok(())
+    })?;
+    directory.close().context("cannot remove the cluster's directory")?;
+    if status.get() != 0 {
+        std::process::exit(status.get());
+    }
+    Ok(())
+}
+
+async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> anyhow::Result<i32> {
+    let socket = format!("unix://{}", data.join("store.sock").display());
+    let store = kijabi_server::Config {
+        data_dir: data.join("store"),
+        listen_client_urls: vec![socket.clone()],
+        listen_peer_urls: Vec::new(),
+        ..kijabi_server::Config::default()
+    };
+    let mut config = kijabi_apiserver::Config {
+        listen: (Ipv4Addr::LOCALHOST, 0).into(),
+        etcd_endpoints: vec![socket],
+        pki_dir: data.join("pki"),
+        cluster_defaults: ClusterDefaults::Never,
+        ..kijabi_apiserver::Config::default()
+    };
+    // Without their controllers these would refuse every pod and keep every claim.
+    if args.controllers != Controllers::All {
+        config.admission.disable =
+            vec!["ServiceAccount".into(), "StorageObjectInUseProtection".into()];
+    }
+    let member = Member::start(store).await?;
+    let ended = async {
+        let server = ApiServer::start(config).await?;
+        let ended = with_server(args, data, &server, shutdown).await;
+        server.shutdown().await;
+        ended
+    };
+    let ended = ended.await;
+    member.shutdown().await;
+    ended
+}
+
+async fn with_server(
+    args: &TestCluster,
+    data: &Path,
+    server: &ApiServer,
+    shutdown: &Shutdown,
+) -> anyhow::Result<i32> {
+    let kubeconfig = server.pki().admin_kubeconfig()?;
+    // The controllers outlive the command, which may clean up when it is told to stop.
+    let stop = Shutdown::new();
+    let controllers = async {
+        let ended =
+            super::run(args.controllers, args.nodes, &kubeconfig, server.pki(), &stop).await;
+        shutdown.trigger();
+        ended
+    };
+    let user = async {
+        let status = tokio::select! {
+            ready = wait_ready(args, &kubeconfig) => match ready {
+                Ok(()) => hand_over(args, data, &kubeconfig, shutdown).await,
+                Err(error) => Err(error),
+            },
+            () = shutdown.wait() => Err(anyhow!("stopped before the cluster was ready")),
+        };
+        stop.trigger();
+        status
+    };
+    let (controllers, status) = tokio::join!(controllers, user);
+    controllers.and(status)
+}
+
+/// Waits until a pod could be created and run.
+async fn wait_ready(args: &TestCluster, kubeconfig: &str) -> anyhow::Result<()> {
+    let client = component::client(kubeconfig).await?;
+    wait_for(&client, "/readyz", |_| true).await?;
+    if args.controllers == Controllers::All {
+        wait_for(&client, "/api/v1/namespaces/default/serviceaccounts/default", |_| true).await?;
+        let last = format!("/api/v1/nodes/hollow-{}", args.nodes - 1);
+        let is_untainted = |node: &str| {
+            serde_json::from_str::<Value>(node)
+                .is_ok_and(|node| node["spec"]["taints"][0].is_null())
+        };
+        wait_for(&client, &last, is_untainted).await?;
+    }
+    Ok(())
+}
+
+/// Gives the cluster to its user until that one is done; the exit status.
+async fn hand_over(
+    args: &TestCluster,
+    data: &Path,
+    kubeconfig: &str,
+    shutdown: &Shutdown,
+) -> anyhow::Result<i32> {
+    let Some((program, arguments)) = args.command.split_first() else {
+        let line: Value = serde_saphyr::from_str(kubeconfig)?;
+        writeln!(std::io::stdout(), "{line}").context("cannot print the kubeconfig")?;
+        shutdown.wait().await;
+        return Ok(0);
+    };
+    let path = data.join("admin.conf");
+    kijabi_pki::write_private(&path, kubeconfig.as_bytes())?;
+    let child = tokio::process::Command::new(program)
+        .args(arguments)
+        .env("KUBECONFIG", &path)
+        .kill_on_drop(true)
+        .spawn();
+    let mut child = child.with_context(|| format!("cannot run {}", program.to_string_lossy()))?;
+    let status = tokio::select! {
+        status = child.wait() => status?,
+        () = shutdown.wait() => {
+            if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id as i32)) {
+                // It may have ended just now.
+                let _ = kill_process(pid, Signal::TERM);
+            }
+            let ended = tokio::time::timeout(COMMAND_STOP_MAX, child.wait()).await;
+            ended.context("the command did not stop and was killed")??
+        }
+    };
+    Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()))
+}

@@ -1,0 +1,125 @@
+"""Kijabi as the cluster of other projects' tests: docs/testing.md."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from harness import eventually
+from harness.api import Api, ApiError
+from harness.servers import free_port
+
+POD = {"containers": [{"name": "c", "image": "i"}]}
+
+
+def envtest(servers, controllers):
+    """Starts the API server with the files and flags of controller-runtime 0.24's envtest."""
+    made = subprocess.run(
+        ["kijabi", "envtest", servers.directory / "assets"], capture_output=True, text=True, check=True
+    )
+    assets, certs, port = Path(made.stdout.strip()), servers.directory / "certs", free_port()
+    certs.mkdir()
+    for name, source in [("apiserver.crt", servers.cert), ("apiserver.key", servers.key)]:
+        (certs / name).write_bytes(Path(source).read_bytes())
+    flags = [
+        "--allow-privileged=true",
+        "--authorization-mode=RBAC",
+        "--bind-address=127.0.0.1",
+        f"--cert-dir={certs}",
+        f"--client-ca-file={servers.ca}",
+        "--disable-admission-plugins=ServiceAccount",
+        "--etcd-servers=" + ",".join(servers.store(program=[assets / "etcd"])),
+        f"--secure-port={port}",
+        f"--service-account-issuer=https://127.0.0.1:{port}/",
+        f"--service-account-key-file={servers.cert}",
+        f"--service-account-signing-key-file={servers.key}",
+        "--service-cluster-ip-range=10.0.0.0/24",
+    ]
+    environment = os.environ | {"KIJABI_TEST_CONTROLLERS": controllers, "KIJABI_LOG": "error"}
+    servers.spawn(assets / "kube-apiserver", *flags, env=environment)
+    cert, key = servers.certificate("admin", subject="/O=system:masters")
+    cluster = {"server": f"https://127.0.0.1:{port}", "certificate-authority": servers.ca}
+    user = {"client-certificate": cert, "client-key": key}
+    api = Api(servers.file("admin.conf", {"clusters": [{"cluster": cluster}], "users": [{"user": user}]}))
+    eventually(lambda: api.request("GET", "/healthz"))
+    assert sorted(os.listdir(certs)) == ["apiserver.crt", "apiserver.key"]
+    return api
+
+
+def is_gone(resource, name):
+    try:
+        resource.get(name)
+    except ApiError as error:
+        return error.code == 404
+    return False
+
+
+def test_envtest_gets_a_bare_server(servers):
+    api = envtest(servers, "none")
+    services = api.request("GET", "/api/v1/services").json()["items"]
+    assert [(one["metadata"]["name"], one["spec"]["clusterIP"]) for one in services] == [
+        ("kubernetes", "10.0.0.1")
+    ]
+
+
+def test_envtest_with_garbage_collection(servers):
+    api = envtest(servers, "gc")
+    owner = api.configmaps.create({"metadata": {"name": "owner"}})["metadata"]
+    reference = {"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["uid"]}
+    api.configmaps.create({"metadata": {"name": "owned", "ownerReferences": [reference]}})
+    api.namespaces.create({"metadata": {"name": "going"}})
+    api.configmaps.delete("owner")
+    api.namespaces.delete("going")
+    eventually(lambda: is_gone(api.configmaps, "owned") and is_gone(api.namespaces, "going"))
+    assert is_gone(api.serviceaccounts, "default")
+
+
+def test_envtest_with_all_controllers(servers):
+    api = envtest(servers, "all")
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": POD}
+    spec = {"replicas": 2, "selector": {"matchLabels": {"a": "b"}}, "template": template}
+    api.deployments.create({"metadata": {"name": "web"}, "spec": spec})
+    eventually(lambda: api.deployments.get("web")["status"]["readyReplicas"] == 2)
+
+
+def test_a_command_gets_a_cluster_and_gives_its_status(tmp_path):
+    command = ["kijabi", "test-cluster", "--controllers=none", "--", "sh", "-c"]
+    script = "kubectl get namespace default -o name && exit 7"
+    environment = os.environ | {"TMPDIR": str(tmp_path), "KUBECACHEDIR": str(tmp_path / "cache")}
+    done = subprocess.run([*command, script], capture_output=True, text=True, env=environment, timeout=120)
+    assert (done.returncode, done.stdout) == (7, "namespace/default\n"), done.stderr
+    assert not list(tmp_path.glob("kijabi-*"))
+
+
+def test_a_cluster_ends_with_its_parent(tmp_path):
+    command = ["sh", "-c", "kijabi test-cluster --controllers=none & read -r _"]
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as parent:
+        assert json.loads(parent.stdout.readline())["kind"] == "Config"
+        assert list(tmp_path.iterdir())
+        parent.stdin.close()
+        assert parent.stdout.read() == b""
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_python_example_of_the_manual(tmp_path):
+    page = (Path(__file__).parents[3] / "docs/testing.md").read_text()
+    (tmp_path / "test_example.py").write_text(re.search(r"```python\n(.*?)```", page, re.DOTALL)[1])
+    subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True, timeout=120)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
+def test_configuration_files_are_read_however_they_were_saved(servers, encoding):
+    policy, tokens, log = (servers.directory / name for name in ["policy.yaml", "tokens.csv", "audit.log"])
+    rules = (
+        "apiVersion: audit.k8s.io/v1\r\nkind: Policy\r\nrules: [{level: Metadata, users: [eve]}]\r\n---\r\n"
+    )
+    policy.write_bytes(rules.encode(encoding))
+    tokens.write_bytes("secret,eve,1\r\n".encode(encoding))
+    flags = [f"--audit-policy-file={policy}", f"--audit-log-path={log}", f"--token-auth-file={tokens}"]
+    servers.apiserver(*flags).as_user(token="secret").request("GET", "/api")
+    assert '"username":"eve"' in log.read_text()
