@@ -8,8 +8,13 @@ if ! as_root test -e "$data"; then
     echo "nothing to remove: $data does not exist"
     exit 0
 fi
-if as_root test -x "$data/bin/kijabi"; then
-    as_root "$data/bin/kijabi" down --data-dir "$data"
+if ! as_root test -x "$data/bin/kijabi"; then
+    echo "nothing to remove: 'make up' did not make $data"
+    exit 0
 fi
-as_root rm -rf --one-file-system "$data"
-echo "removed $data"
+# The file marks the directory as Kijabi's, also if the cluster never started.
+as_root touch "$data/machine.lock"
+as_root "$data/bin/kijabi" reset --force --delete-volumes --data-dir "$data"
+as_root rm "$data/bin/kijabi"
+as_root rmdir --ignore-fail-on-non-empty "$data/bin" "$data"
+echo "removed the cluster in $data"

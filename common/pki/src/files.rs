@@ -1,8 +1,4 @@
-//! Files of the pki folder: private, whole or absent, written by one process at a time.
-//!
-//! Owns: how a file comes to be. Must not know: what is in it. A newcomer's trap: a key and its
-//! certificate are two files, so a crash between them leaves a pair that does not match; readers
-//! check the pair and make both anew.
+//! Files of the PKI directory: private, whole or absent, written by one process at a time.
 
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -37,7 +33,7 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, PkiError> {
     Ok(Lock(file))
 }
 
-/// The text of a file, `None` if there is none.
+/// The text of a file, `None` if it is missing or empty.
 pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -46,7 +42,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     };
     let mut text = String::new();
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|e| failed(path, e))?;
-    Ok(Some(text))
+    Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
 /// Writes a file that only its owner may read, whole or not at all.
@@ -60,6 +56,16 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), PkiError> {
         let _ = std::fs::remove_file(&part);
     }
     written.map_err(|e| failed(path, e))?;
+    sync_parent(path)
+}
+
+/// Renames a file within its directory, durably.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), PkiError> {
+    std::fs::rename(from, to).map_err(|e| failed(to, e))?;
+    sync_parent(to)
+}
+
+fn sync_parent(path: &Path) -> Result<(), PkiError> {
     let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(parent).and_then(|dir| dir.sync_all()).map_err(|e| failed(parent, e))
 }

@@ -1,7 +1,7 @@
-//! The certificate authority and what it issues.
+//! A CA and the certificates that it issues.
 //!
-//! Owns: the contents of certificates and when they are made anew. Must not know: the wire. A
-//! newcomer's trap: validity starts an hour in the past, because the clocks of nodes differ.
+//! A private key is never replaced: a certificate is renewed for the key that is there. A certificate
+//! from another CA is used as it is. Validity starts an hour in the past, because clocks differ.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use rcgen::{
 };
 use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate};
 
-use super::key::PrivateKey;
+use super::key::{PrivateKey, PublicKey};
 use super::{PkiError, files};
 
 const SECONDS_A_DAY: i64 = 86_400;
@@ -21,6 +21,9 @@ const LEAF_DAYS: i64 = 365;
 /// A certificate with less life than this is made anew at the next start.
 const RENEW_BEFORE_DAYS: i64 = 30;
 const BACKDATED_SECONDS: i64 = 3_600;
+const SERIAL_BYTES: usize = 16;
+/// Extension of a new CA's certificate until its key has been written.
+const DRAFT: &str = "crt.new";
 
 /// A certificate with its key, both in PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,25 +70,54 @@ impl std::fmt::Debug for Authority {
     }
 }
 
+/// What to do with a certificate that was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Keep,
+    /// It was issued here and is out of date.
+    Replace,
+    /// Somebody else put it there, and it has to be renewed: the file is kept under another name.
+    SetAside,
+    /// Another CA signed it, so it cannot be renewed here.
+    Foreign,
+}
+
 impl Authority {
-    /// Reads the authority's two files, or makes them if there are none.
+    /// Reads the CA's two files, or creates them if neither exists.
     pub(super) fn ensure(dir: &Path, stem: &str, name: &str) -> Result<Self, PkiError> {
         let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
         match (files::read(&cert)?, files::read(&key)?) {
-            (Some(cert_pem), Some(key_pem)) => {
-                let signer = PrivateKey::from_pem(&key_pem)
-                    .map_err(|why| PkiError::Content { path: key, why })?;
-                let issuer = Issuer::from_ca_cert_pem(&cert_pem, signer)
-                    .map_err(|e| PkiError::Content { path: cert, why: e.to_string() })?;
-                Ok(Self { cert_pem, issuer })
+            (Some(cert_pem), Some(key_pem)) => Self::open(&cert, cert_pem, &key, &key_pem),
+            (None, None) => Self::create(&cert, &key, name),
+            (None, Some(key_pem)) => {
+                let draft = cert.with_extension(DRAFT);
+                let Some(cert_pem) = files::read(&draft)? else {
+                    let why = format!(
+                        "the CA certificate is missing or empty, but its key {} exists; restore the \
+                         certificate from a backup or another machine",
+                        key.display()
+                    );
+                    return Err(PkiError::Content { path: cert, why });
+                };
+                // The first start was interrupted between the two files.
+                let authority = Self::open(&draft, cert_pem, &key, &key_pem)?;
+                files::rename(&draft, &cert)?;
+                Ok(authority)
             }
-            // Only the key: a first start was interrupted before anything was signed.
-            (None, _) => Self::create(&cert, &key, name),
             (Some(_), None) => Err(PkiError::Content {
                 path: key,
-                why: "the key of the certificate authority is missing".into(),
+                why: "the key of the certificate authority is missing or empty".into(),
             }),
         }
+    }
+
+    fn open(cert: &Path, cert_pem: String, key: &Path, key_pem: &str) -> Result<Self, PkiError> {
+        let signer = read_key(key, key_pem)?;
+        let public = signer.public().clone();
+        let issuer = Issuer::from_ca_cert_pem(&cert_pem, signer)
+            .map_err(|e| PkiError::Content { path: cert.to_owned(), why: e.to_string() })?;
+        check_pair(cert, &cert_pem, key, &public)?;
+        Ok(Self { cert_pem, issuer })
     }
 
     fn create(cert: &Path, key: &Path, name: &str) -> Result<Self, PkiError> {
@@ -101,8 +133,10 @@ impl Authority {
         let key_pem = key_pair.serialize_pem();
         let signer = PrivateKey::from_pem(&key_pem)
             .map_err(|why| PkiError::Issue { name: name.to_owned(), why })?;
+        let draft = cert.with_extension(DRAFT);
+        files::write_private(&draft, made.pem().as_bytes())?;
         files::write_private(key, key_pem.as_bytes())?;
-        files::write_private(cert, made.pem().as_bytes())?;
+        files::rename(&draft, cert)?;
         Ok(Self { cert_pem: made.pem(), issuer: Issuer::new(params, signer) })
     }
 
@@ -110,7 +144,8 @@ impl Authority {
         &self.cert_pem
     }
 
-    /// Reads a certificate and its key, or issues them if they are missing, old or say otherwise.
+    /// Reads a certificate and its key. Issues the certificate if it is missing, near its end, or
+    /// lacks what is wanted.
     pub(super) fn ensure_pair(
         &self,
         dir: &Path,
@@ -118,20 +153,50 @@ impl Authority {
         wanted: &Wanted,
     ) -> Result<KeyCert, PkiError> {
         let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
-        if let (Some(cert_pem), Some(key_pem)) = (files::read(&cert)?, files::read(&key)?)
-            && self.is_current(&cert_pem, &key_pem, wanted)
-        {
-            return Ok(KeyCert { cert_pem, key_pem });
+        let found = match files::read(&key)? {
+            Some(pem) => Some((read_key(&key, &pem)?, pem)),
+            None => None,
+        };
+        if let Some(cert_pem) = files::read(&cert)? {
+            let public = found.as_ref().map(|(signer, _)| signer.public());
+            match (self.judge(&cert_pem, public, wanted), &found) {
+                (Verdict::Keep, Some((_, key_pem))) => {
+                    return Ok(KeyCert { cert_pem, key_pem: key_pem.clone() });
+                }
+                (Verdict::Foreign, Some((signer, key_pem))) => {
+                    check_pair(&cert, &cert_pem, &key, signer.public())?;
+                    let path = cert.display();
+                    tracing::warn!(%path, "using a certificate from another CA; it is not renewed");
+                    return Ok(KeyCert { cert_pem, key_pem: key_pem.clone() });
+                }
+                (Verdict::Foreign, None) => {
+                    let why = format!("the key of {} is missing or empty", cert.display());
+                    return Err(PkiError::Content { path: key, why });
+                }
+                (Verdict::SetAside, _) => {
+                    let aside = cert.with_extension(format!("crt.{}.old", now_seconds()));
+                    files::rename(&cert, &aside)?;
+                    let kept = aside.display();
+                    tracing::warn!(%kept, "replacing a certificate that is unusable or near its end");
+                }
+                (Verdict::Replace | Verdict::Keep, _) => {}
+            }
         }
-        let made = self.issue(wanted)?;
-        files::write_private(&key, made.key_pem.as_bytes())?;
-        files::write_private(&cert, made.cert_pem.as_bytes())?;
-        Ok(made)
+        let (signer, key_pem) = match found {
+            Some(found) => found,
+            None => {
+                let pem = new_key(&wanted.common_name)?.serialize_pem();
+                files::write_private(&key, pem.as_bytes())?;
+                (read_key(&key, &pem)?, pem)
+            }
+        };
+        let cert_pem = self.issue(wanted, &signer)?;
+        files::write_private(&cert, cert_pem.as_bytes())?;
+        Ok(KeyCert { cert_pem, key_pem })
     }
 
-    fn issue(&self, wanted: &Wanted) -> Result<KeyCert, PkiError> {
+    fn issue(&self, wanted: &Wanted, key: &PrivateKey) -> Result<String, PkiError> {
         let who = &wanted.common_name;
-        let key_pair = new_key(who)?;
         let mut params = params(who, wanted.organization.as_deref(), LEAF_DAYS, who)?;
         params.subject_alt_names = CertificateParams::new(wanted.names.clone())
             .map_err(|e| refused(who, e))?
@@ -146,44 +211,78 @@ impl Authority {
             Usage::Server => vec![server],
             Usage::Both => vec![server, client],
         };
-        let made = params.signed_by(&key_pair, &self.issuer).map_err(|e| refused(who, e))?;
-        Ok(KeyCert { cert_pem: made.pem(), key_pem: key_pair.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer).map_err(|e| refused(who, e))?.pem())
     }
 
-    /// Whether the pair belongs together, is ours, has life left and says what it must.
-    fn is_current(&self, cert_pem: &str, key_pem: &str, wanted: &Wanted) -> bool {
+    fn judge(&self, cert_pem: &str, key: Option<&PublicKey>, wanted: &Wanted) -> Verdict {
         let (Some(der), Some(ca_der)) = (der_of(cert_pem), der_of(&self.cert_pem)) else {
-            return false;
+            return Verdict::SetAside;
         };
-        let (Ok((_, cert)), Ok((_, ca)), Ok(key)) = (
+        let (Ok((_, cert)), Ok((_, ca))) = (
             x509_parser::parse_x509_certificate(&der),
             x509_parser::parse_x509_certificate(&ca_der),
-            PrivateKey::from_pem(key_pem),
         ) else {
-            return false;
+            return Verdict::SetAside;
         };
+        let key_ids = authority_key(&cert).zip(subject_key(&ca));
+        let is_of_this_ca = cert.issuer() == ca.subject() && key_ids.is_none_or(|(a, b)| a == b);
         let left = cert.validity().not_after.timestamp() - now_seconds();
-        left > RENEW_BEFORE_DAYS * SECONDS_A_DAY
-            && cert.issuer() == ca.subject()
-            && authority_key(&cert) == subject_key(&ca)
-            && cert.public_key().subject_public_key.data.as_ref() == key.public().raw
-            && says(&cert, wanted)
+        let names = names_of(&cert);
+        let is_usable = is_of_this_ca
+            && left > RENEW_BEFORE_DAYS * SECONDS_A_DAY
+            && key.is_some_and(|key| is_for(&cert, key))
+            && wanted.names.iter().all(|name| names.contains(name));
+        if is_generated(&cert) {
+            let is_exact = names.iter().all(|name| wanted.names.contains(name));
+            let is_current = is_usable && is_exact && has_subject(&cert, wanted);
+            return if is_current { Verdict::Keep } else { Verdict::Replace };
+        }
+        match (is_usable, is_of_this_ca) {
+            (true, _) => Verdict::Keep,
+            (false, true) => Verdict::SetAside,
+            (false, false) => Verdict::Foreign,
+        }
     }
 }
 
-fn says(cert: &X509Certificate<'_>, wanted: &Wanted) -> bool {
+/// Whether this crate issued the certificate, under whichever CA. Its lifetime and the form of its
+/// serial number tell, in every version.
+pub fn is_generated(cert: &X509Certificate<'_>) -> bool {
+    let (validity, serial) = (cert.validity(), cert.raw_serial());
+    let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
+    lifetime == LEAF_DAYS * SECONDS_A_DAY + BACKDATED_SECONDS
+        && serial.len() == SERIAL_BYTES
+        && serial[0] & 0xc0 == 0x40
+}
+
+fn read_key(path: &Path, pem: &str) -> Result<PrivateKey, PkiError> {
+    PrivateKey::from_pem(pem).map_err(|why| PkiError::Content { path: path.to_owned(), why })
+}
+
+fn is_for(cert: &X509Certificate<'_>, key: &PublicKey) -> bool {
+    cert.public_key().subject_public_key.data.as_ref() == key.raw
+}
+
+fn check_pair(cert: &Path, cert_pem: &str, key: &Path, public: &PublicKey) -> Result<(), PkiError> {
+    let der = der_of(cert_pem).unwrap_or_default();
+    if x509_parser::parse_x509_certificate(&der).is_ok_and(|(_, cert)| is_for(&cert, public)) {
+        return Ok(());
+    }
+    let why = format!("the key does not belong to the certificate {}", cert.display());
+    Err(PkiError::Content { path: key.to_owned(), why })
+}
+
+fn has_subject(cert: &X509Certificate<'_>, wanted: &Wanted) -> bool {
     let common_name = cert.subject().iter_common_name().next().and_then(|v| v.as_str().ok());
     let organization = cert.subject().iter_organization().next().and_then(|v| v.as_str().ok());
-    let mut names: Vec<String> = match cert.subject_alternative_name() {
+    common_name == Some(&wanted.common_name) && organization == wanted.organization.as_deref()
+}
+
+fn names_of(cert: &X509Certificate<'_>) -> Vec<String> {
+    match cert.subject_alternative_name() {
         Ok(Some(san)) => san.value.general_names.iter().filter_map(shown_name).collect(),
         _ => Vec::new(),
-    };
-    let mut wanted_names = wanted.names.clone();
-    names.sort_unstable();
-    wanted_names.sort_unstable();
-    common_name == Some(&wanted.common_name)
-        && organization == wanted.organization.as_deref()
-        && names == wanted_names
+    }
 }
 
 fn shown_name(name: &GeneralName<'_>) -> Option<String> {
@@ -238,7 +337,7 @@ fn params(
     };
     params.not_before = at(now - BACKDATED_SECONDS)?;
     params.not_after = at(now + days * SECONDS_A_DAY)?;
-    let mut serial = [0_u8; 16];
+    let mut serial = [0_u8; SERIAL_BYTES];
     rng::fill(&mut serial);
     // A serial number is a positive integer.
     serial[0] = serial[0] & 0x7f | 0x40;

@@ -12,6 +12,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
+use x509_parser::der_parser::parse_der;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey as Parsed;
@@ -98,10 +99,7 @@ impl PublicKey {
 
     /// The key as a `PUBLIC KEY` block.
     pub fn to_pem(&self) -> String {
-        let text = STANDARD.encode(&self.info);
-        let lines = text.as_bytes().chunks(PEM_LINE).map(String::from_utf8_lossy);
-        let lines = lines.fold(String::new(), |all, line| all + &line + "\n");
-        format!("-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n")
+        pem_block("PUBLIC KEY", &self.info)
     }
 
     /// All keys in a text: public ones, and those of certificates and private keys.
@@ -167,6 +165,29 @@ impl PrivateKey {
     }
 }
 
+fn pem_block(label: &str, der: &[u8]) -> String {
+    let text = STANDARD.encode(der);
+    let lines = text.as_bytes().chunks(PEM_LINE).map(String::from_utf8_lossy);
+    let lines = lines.fold(String::new(), |all, line| all + &line + "\n");
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+/// A P-256 key in PKCS#8 as an `EC PRIVATE KEY` block; `None` for any other key. The fabric8 client
+/// takes every PKCS#8 key for RSA.
+pub(super) fn to_sec1(pem: &str) -> Option<String> {
+    // RFC 5915: what stands before the 32 bytes of the key, and between them and the point.
+    const HEAD: &[u8] = b"\x30\x77\x02\x01\x01\x04\x20";
+    const CURVE: &[u8] = b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00";
+
+    let public = PrivateKey::from_pem(pem).ok()?.public;
+    let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, outer) = parse_der(der.secret_pkcs8_der()).ok()?;
+    let (_, inner) = parse_der(outer.as_sequence().ok()?.get(2)?.as_slice().ok()?).ok()?;
+    let secret = inner.as_sequence().ok()?.get(1)?.as_slice().ok()?;
+    let fits = public.kind == KeyKind::P256 && secret.len() == 32 && public.raw.len() == 65;
+    fits.then(|| pem_block("EC PRIVATE KEY", &[HEAD, secret, CURVE, &public.raw].concat()))
+}
+
 impl rcgen::PublicKeyData for PrivateKey {
     fn der_bytes(&self) -> &[u8] {
         &self.public.raw
@@ -228,6 +249,13 @@ mod tests {
             let all = PublicKey::all_from_pem(&format!("{public}{certificate}")).unwrap();
             assert_eq!(all.len(), 2, "{make}");
         }
+    }
+
+    #[test]
+    fn sec1_is_what_openssl_writes() {
+        let own = crate::issue::new_key("x").unwrap().serialize_pem();
+        assert_eq!(to_sec1(&own).unwrap(), openssl("ec -in key.pem", &own));
+        assert_eq!(to_sec1(&openssl("genpkey -algorithm RSA", "")), None);
     }
 
     #[test]

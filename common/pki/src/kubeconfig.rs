@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
 use super::KeyCert;
+use super::key::to_sec1;
 
 pub(super) fn render(server: &str, ca_pem: &str, user: &str, client: &KeyCert) -> String {
     let context = format!("{user}@kubernetes");
@@ -27,7 +28,7 @@ pub(super) fn render(server: &str, ca_pem: &str, user: &str, client: &KeyCert) -
          - name: {user}\n  user:\n    client-certificate-data: {cert}\n    client-key-data: {key}\n",
         ca = STANDARD.encode(ca_pem),
         cert = STANDARD.encode(&client.cert_pem),
-        key = STANDARD.encode(&client.key_pem),
+        key = STANDARD.encode(to_sec1(&client.key_pem).as_ref().unwrap_or(&client.key_pem)),
         user = json!(user),
         context = json!(context),
     )

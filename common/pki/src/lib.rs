@@ -10,13 +10,15 @@ mod issue;
 mod key;
 mod kubeconfig;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use files::write_private;
-pub use issue::KeyCert;
 use issue::{Authority, Usage, Wanted};
+pub use issue::{KeyCert, is_generated};
 pub use key::{KeyKind, PrivateKey, PublicKey};
 pub use store::StorePki;
 
@@ -221,8 +223,11 @@ impl Pki {
         self.component_kubeconfig(ADMIN, Some(ADMINS))
     }
 
-    /// The same for where the API is reached at `address`.
-    pub fn admin_kubeconfig_via(&self, address: SocketAddr) -> Result<String, PkiError> {
+    /// The same for an API that is reached at `address`, a host and a port.
+    pub fn admin_kubeconfig_via(
+        &self,
+        address: impl std::fmt::Display,
+    ) -> Result<String, PkiError> {
         let client = self.client(ADMIN, Some(ADMINS))?;
         Ok(kubeconfig::render(&format!("https://{address}"), self.ca_pem(), ADMIN, &client))
     }
@@ -300,7 +305,10 @@ fn ensure_token_key(dir: &Path) -> Result<(String, String), PkiError> {
         None => {
             let key = issue::new_key("service accounts")?;
             files::write_private(&path, key.serialize_pem().as_bytes())?;
-            files::write_private(&public, key.public_key_pem().as_bytes())?;
+            if public.exists() {
+                let path = path.display();
+                tracing::warn!(%path, "created a new service account key beside an older sa.pub");
+            }
             key.serialize_pem()
         }
     };
@@ -314,70 +322,4 @@ fn ensure_token_key(dir: &Path) -> Result<(String, String), PkiError> {
         }
     };
     Ok((key, keys))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    fn options() -> PkiOptions {
-        PkiOptions { advertise_address: IpAddr::from([192, 0, 2, 1]), ..PkiOptions::default() }
-    }
-
-    #[test]
-    fn a_second_start_reuses_everything() {
-        let dir = tempfile::tempdir().unwrap();
-        let first = Pki::ensure(dir.path(), &options()).unwrap();
-        let admin = first.admin_kubeconfig().unwrap();
-        let second = Pki::ensure(dir.path(), &options()).unwrap();
-        assert_eq!(first.ca_pem(), second.ca_pem());
-        assert_eq!(first.serving().cert_pem, second.serving().cert_pem);
-        assert_eq!(first.token_key_pem(), second.token_key_pem());
-        assert_eq!(admin, second.admin_kubeconfig().unwrap());
-    }
-
-    #[test]
-    fn a_new_address_renews_the_serving_certificate_only() {
-        let dir = tempfile::tempdir().unwrap();
-        let first = Pki::ensure(dir.path(), &options()).unwrap();
-        let moved = PkiOptions { advertise_address: IpAddr::from([192, 0, 2, 2]), ..options() };
-        let second = Pki::ensure(dir.path(), &moved).unwrap();
-        assert_eq!(first.ca_pem(), second.ca_pem());
-        assert_ne!(first.serving().cert_pem, second.serving().cert_pem);
-        assert_eq!(first.kubelet_client().cert_pem, second.kubelet_client().cert_pem);
-    }
-
-    #[test]
-    fn nobody_else_may_read_the_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("pki");
-        let pki = Pki::ensure(&folder, &options()).unwrap();
-        pki.node_serving("w1", &[IpAddr::from([192, 0, 2, 9])]).unwrap();
-        for entry in std::fs::read_dir(&folder).unwrap() {
-            let entry = entry.unwrap();
-            let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
-            assert_eq!(mode, 0o600, "{:?}", entry.file_name());
-        }
-    }
-
-    #[test]
-    fn a_damaged_file_is_named_and_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        Pki::ensure(dir.path(), &options()).unwrap();
-        std::fs::write(dir.path().join("ca.key"), "nonsense").unwrap();
-        let error = Pki::ensure(dir.path(), &options()).unwrap_err().to_string();
-        assert!(error.contains("ca.key"), "{error}");
-        assert_eq!(std::fs::read(dir.path().join("ca.key")).unwrap(), b"nonsense");
-    }
-
-    #[test]
-    fn a_user_name_cannot_leave_the_folder() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("pki");
-        let pki = Pki::ensure(&folder, &options()).unwrap();
-        pki.client("../../evil", None).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-    }
 }

@@ -50,6 +50,11 @@ impl StorePki {
         Ok(Self { dir })
     }
 
+    /// The files below `pki_dir` as they are; nothing is read or created.
+    pub fn at(pki_dir: &Path) -> Self {
+        Self { dir: pki_dir.join(FOLDER) }
+    }
+
     /// Certificate and key shown to clients.
     pub fn server(&self) -> (PathBuf, PathBuf) {
         self.pair(SERVER)

@@ -195,9 +195,12 @@ pub(crate) struct Run {
 pub(crate) struct Reset {
     #[command(flatten)]
     pub(crate) data: DataDir,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(crate) force: bool,
+    /// Also delete the data of this node's local-path volumes.
+    #[arg(long)]
+    pub(crate) delete_volumes: bool,
 }
 
 /// Manage the tokens that machines join with.

@@ -46,7 +46,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a whole cluster on this machine, in this process, until SIGTERM.
     Up(Box<Up>),
-    /// Remove everything a stopped `kijabi up` left: pods, containers, network, mounts.
+    /// Stop the cluster on this machine and remove its pods, network and mounts; data is kept.
     Down(Down),
     /// Make this machine the first one of a cluster of many.
     Init(Box<machine::Init>),
@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Join(Box<machine::Join>),
     /// Run what `init` or `join` made of this machine, until SIGTERM.
     Run(machine::Run),
-    /// Take this machine out of its cluster and remove everything it left.
+    /// Remove this machine from its cluster and delete its state; volume data is kept.
     Reset(machine::Reset),
     /// Manage the tokens that machines join with.
     #[command(subcommand)]

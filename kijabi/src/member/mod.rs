@@ -7,14 +7,16 @@ pub(crate) mod client;
 mod replace;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 
+use crate::run::up;
 use client::Client;
 pub(crate) use replace::is_alive;
 
@@ -58,6 +60,27 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    /// The member of the machine with this data directory, with the certificates that the other
+    /// members accept.
+    pub(crate) fn of_machine(data: &Path) -> Self {
+        let pki = StorePki::at(&data.join(up::PKI_FOLDER));
+        let (cert, key) = pki.client();
+        let has_all = [&pki.ca(), &cert, &key].iter().all(|path| path.exists());
+        Self {
+            endpoints: vec![up::store_socket(data)],
+            cacert: has_all.then(|| pki.ca()),
+            cert: has_all.then_some(cert),
+            key: has_all.then_some(key),
+            user: None,
+            command_timeout: 10,
+        }
+    }
+
+    /// The same credentials for other endpoints.
+    pub(crate) fn at(&self, endpoints: Vec<String>) -> Self {
+        Self { endpoints, ..self.clone() }
+    }
+
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.command_timeout)
     }

@@ -1,8 +1,6 @@
-//! `kijabi down`: removes what a stopped or killed `kijabi up` left on the machine.
+//! `kijabi down`: stops a cluster or a machine and removes its pods, network and mounts.
 //!
-//! Owns: stopping a cluster that still runs, then the agent's teardown. Must not know: what the
-//! agent made. A newcomer's trap: the data itself (store, certificates) stays; `make down` removes
-//! the folder afterwards.
+//! The store, the certificates and persistent volumes stay; `kijabi reset` removes those.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,6 +11,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::cli;
 use crate::run::up;
+use crate::setup::{layout, say};
 
 /// How long a running cluster may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(20);
@@ -20,6 +19,10 @@ const STOP_MAX: Duration = Duration::from_secs(20);
 /// Stops the cluster of this folder if it runs, and removes what it made outside its folder.
 pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
+    if !layout::is_kijabis(data) {
+        say(format_args!("nothing to remove: {} is not a Kijabi data directory", data.display()));
+        return Ok(());
+    }
     stop_running(data).await?;
     let agent = data.join(up::AGENT_FOLDER);
     if agent.exists() {
@@ -49,6 +52,11 @@ pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
         if clock::now() >= deadline {
             tracing::warn!("the cluster did not stop in time and is killed");
             rustix::process::kill_process(pid, Signal::KILL).context("cannot kill the cluster")?;
+            // Its locks are free only once it has ended.
+            let killed = clock::now();
+            while running(data) == Some(pid) && killed.elapsed() < STOP_MAX {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

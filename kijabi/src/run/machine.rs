@@ -74,6 +74,7 @@ async fn control_plane(
     term: &Shutdown,
 ) -> anyhow::Result<()> {
     let pki = data.join(up::PKI_FOLDER);
+    crate::setup::layout::check_keys(data, true)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
     let config = store_config(settings, plane, data, &store_pki);
     stored::check(data)?;

@@ -20,6 +20,18 @@ pub(crate) struct Certificate {
     /// Seconds since 1970.
     pub(crate) not_after: u64,
     pub(crate) is_authority: bool,
+    /// Whether Kijabi issued it.
+    pub(crate) is_generated: bool,
+    subject: Vec<u8>,
+    issuer: Vec<u8>,
+}
+
+impl Certificate {
+    /// Whether it renews itself: it is no CA, and one of the machine's CAs has signed it.
+    pub(crate) fn is_renewed(&self, all: &[Self]) -> bool {
+        let is_issuer = |ca: &Self| ca.is_authority && ca.subject == self.issuer;
+        !self.is_authority && (self.is_generated || all.iter().any(is_issuer))
+    }
 }
 
 /// Resolves once one of the machine's certificates has to be made anew.
@@ -27,10 +39,9 @@ pub(crate) async fn due(data: &Path) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let now = clock::wall_ms() / 1_000;
-        let ends = |certificate: &Certificate| {
-            !certificate.is_authority && certificate.not_after < now + LEFT_MIN_SECONDS
-        };
-        if all(data).iter().any(ends) {
+        let all = all(data);
+        let ends = |it: &Certificate| it.is_renewed(&all) && it.not_after < now + LEFT_MIN_SECONDS;
+        if all.iter().any(ends) {
             return;
         }
     }
@@ -67,5 +78,8 @@ fn read(path: &Path) -> Option<Certificate> {
         path: path.to_owned(),
         not_after: u64::try_from(certificate.validity().not_after.timestamp()).ok()?,
         is_authority: certificate.is_ca(),
+        is_generated: kijabi_pki::is_generated(&certificate),
+        subject: certificate.subject().as_raw().to_vec(),
+        issuer: certificate.issuer().as_raw().to_vec(),
     })
 }

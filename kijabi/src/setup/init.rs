@@ -18,7 +18,7 @@ use super::preflight;
 use super::preflight::Plan;
 use super::sealed::CertificateKey;
 use super::settings::{Cluster, ControlPlane, Schedule, Settings};
-use super::{addons, discovery, encryption, kubeadm, say, service};
+use super::{addons, discovery, encryption, kubeadm, lock, say, service};
 use crate::backup::cluster as cluster_backup;
 use crate::backup::cluster::{Location, Variables};
 use crate::cli;
@@ -98,6 +98,7 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
         None => {
             say(format_args!("[preflight] checking this machine"));
             preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?;
+            let _held = lock::hold(data)?;
             match (backup.as_deref(), &old) {
                 (Some(backup), _) => cluster_backup::restore(backup, data, &settings)?,
                 (None, Some(old)) => old.take_over(data, &settings)?,

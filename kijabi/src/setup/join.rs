@@ -186,6 +186,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let plan = Plan { misfit, ..init::plan(data, &settings) };
     preflight::check(&plan, &args.machine.ignore_preflight_errors)?;
     refuse_second(&client, &settings, data).await?;
+    let _held = super::lock::hold(data)?;
     if args.control_plane {
         join_store(args, data, &client, &mut settings).await?;
     } else if !NodeIdentity::new(data).is_known() {

@@ -6,10 +6,13 @@ use std::path::Path;
 use anyhow::Context as _;
 use rustix::fs::FlockOperation;
 
+/// The lock of a data directory. It also marks the directory as Kijabi's.
+pub(crate) const FILE: &str = "machine.lock";
+
 /// Holds the folder until it is dropped; an error if another process does.
 pub(crate) fn hold(data: &Path) -> anyhow::Result<File> {
     let taken = format!("another process runs the machine of {}", data.display());
-    hold_file(&data.join("machine.lock"), &taken)
+    hold_file(&data.join(FILE), &taken)
 }
 
 /// Holds a file until it is dropped; the error is `taken` if another process does.

@@ -15,6 +15,7 @@ pub(crate) mod identity;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod kubeadm;
+pub(crate) mod layout;
 pub(crate) mod lock;
 pub(crate) mod pem;
 pub(crate) mod preflight;
@@ -54,6 +55,16 @@ pub(crate) fn api_client(
     config.auth_info = auth;
     config.connect_timeout = Some(std::time::Duration::from_secs(5));
     Client::try_from(config).context("a client of the API server cannot be made")
+}
+
+/// Asks a question on the terminal; an error unless the answer is yes.
+pub(crate) fn confirm(command: &str, warning: &str) -> anyhow::Result<()> {
+    say(format_args!("[{command}] {warning}"));
+    say(format_args!("[{command}] Are you sure you want to proceed? [y/N]: "));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("cannot read the answer")?;
+    anyhow::ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "aborted {command} operation");
+    Ok(())
 }
 
 /// A line for whoever runs the command. If nobody reads it, what was done still stands.

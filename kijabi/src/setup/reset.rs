@@ -1,21 +1,18 @@
-//! `kijabi reset`: takes this machine out of its cluster and removes what it left.
+//! `kijabi reset`: removes this machine from its cluster and deletes its state.
 //!
 //! The store member leaves while it can still vote, then the roles stop, the Node is deleted and the
-//! files go. What the cluster cannot be told any more is reported.
+//! files go. What the cluster cannot be told any more is reported. Volume data stays unless asked for.
 
-use std::io::BufRead as _;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kijabi_pki::StorePki;
 use kube::Api;
 use kube::api::DeleteParams;
 
 use super::settings::Settings;
-use super::{join, say, service};
+use super::{confirm, join, layout, say, service};
 use crate::cli;
 use crate::cli::machine as flags;
 use crate::member::Access;
@@ -33,62 +30,91 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         say(format_args!("nothing to remove: {} does not exist", data.display()));
         return Ok(());
     }
-    ensure!(args.force || is_agreed(data)?, "aborted reset operation");
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
-    let report = |left: anyhow::Result<()>| {
-        if let Err(error) = left {
-            say(format_args!("[reset] the cluster still knows this machine: {error:#}"));
+    if entries(&data).is_empty() && data.is_dir() {
+        say(format_args!("nothing to remove: {} is empty", data.display()));
+        return Ok(());
+    }
+    ensure!(
+        layout::is_kijabis(&data),
+        "{} is not a Kijabi data directory; nothing was removed",
+        data.display()
+    );
+    if !args.force {
+        let volumes =
+            if args.delete_volumes { "and all volume data" } else { "but no volume data" };
+        let place = data.display();
+        confirm("reset", &format!("This deletes the pods, store and keys in {place}, {volumes}."))?;
+    }
+    let mut settings = Settings::load(&data).unwrap_or_else(|error| {
+        say(format_args!("[reset] the cluster cannot be told: {error:#}"));
+        None
+    });
+    let mut failure = None;
+    if settings.as_ref().is_some_and(|it| it.control_plane.is_some()) {
+        match leave_store(&data).await {
+            Ok(Left::Others) => {}
+            // There is no cluster left to tell.
+            Ok(Left::Nobody) => settings = None,
+            Err(error) => failure = Some(error),
         }
-    };
-    let settings = Settings::load(&data)?;
-    if let Some(settings) = &settings {
-        report(leave_store(&data, settings).await);
     }
     service::remove_unit(&data)?;
     down::stop_running(&data).await?;
     // Only now: a running agent would register its Node again.
     if let Some(settings) = &settings {
-        report(delete_node(&data, settings).await);
+        let deleted = delete_node(&data, settings).await;
+        if let Some(error) = failure.or(deleted.err()) {
+            say(format_args!(
+                "[reset] if the cluster has other control plane machines, it still knows this one \
+                 ({error:#}); run there: kijabi remove {}",
+                settings.node_name
+            ));
+        }
     }
     down::down(cli::Down { data: cli::DataDir { data_dir: data.clone() } }).await?;
     unlink_kubeconfig(&data);
-    std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
+    layout::remove(&data, args.delete_volumes)?;
+    say_what_stays(&data);
     say(format_args!("[reset] this machine belongs to no cluster"));
     Ok(())
 }
 
-fn is_agreed(data: &Path) -> anyhow::Result<bool> {
-    say(format_args!(
-        "[reset] This removes {} with all pods and data of this machine.",
-        data.display()
-    ));
-    say(format_args!("[reset] Are you sure you want to proceed? [y/N]: "));
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).context("cannot read the answer")?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+/// The names in a directory, but for what a file system has by itself.
+fn entries(directory: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    names.filter(|name| name != "lost+found").collect()
+}
+
+fn say_what_stays(data: &Path) {
+    let (volumes, left) = (layout::volumes(data).len(), entries(data));
+    if volumes > 0 {
+        say(format_args!(
+            "[reset] kept the data of {volumes} volumes in {}; --delete-volumes deletes it",
+            data.join(layout::VOLUMES).display()
+        ));
+    } else if !left.is_empty() {
+        say(format_args!("[reset] kept in {}: {}", data.display(), left.join(", ")));
+    }
+}
+
+/// Who is in the store after this machine.
+enum Left {
+    Others,
+    Nobody,
 }
 
 /// Takes this machine's member out of the store, so that it does not count for the quorum.
-async fn leave_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let Some(plane) = &settings.control_plane else { return Ok(()) };
-    let pki = StorePki::ensure(&data.join(up::PKI_FOLDER), &settings.node_name, settings.node_ip)?;
-    let (cert, key) = pki.client();
-    let own = SocketAddr::new(settings.node_ip, plane.store_client_port);
-    let mut access = Access {
-        endpoints: vec![format!("https://{own}")],
-        cacert: Some(pki.ca()),
-        cert: Some(cert),
-        key: Some(key),
-        user: None,
-        command_timeout: 10,
-    };
+async fn leave_store(data: &Path) -> anyhow::Result<Left> {
+    let access = Access::of_machine(data);
     let store = StoreClient::connect(&access).await.context("the store does not answer")?;
     let members = store.list().await?;
     let id = store.member_id().await?;
     let others = members.iter().filter(|member| member.id != id);
-    access.endpoints = others.flat_map(|member| member.client_ur_ls.clone()).collect();
+    let access = access.at(others.flat_map(|member| member.client_ur_ls.clone()).collect());
     if access.endpoints.is_empty() {
-        return Ok(());
+        return Ok(Left::Nobody);
     }
     // The others go on, so one of them is asked. They refuse for some seconds after one has restarted.
     let remove = async || {
@@ -96,7 +122,7 @@ async fn leave_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
         if store.list().await?.iter().any(|member| member.id == id) {
             store.remove(id).await?;
         }
-        Ok(())
+        Ok(Left::Others)
     };
     join::until_done(remove).await.context("the store keeps its member")
 }

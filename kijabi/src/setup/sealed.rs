@@ -142,11 +142,29 @@ pub(crate) fn write_files(pki: &Path, files: &BTreeMap<String, Vec<u8>>) -> anyh
     };
     let found: Vec<_> = FILES.into_iter().map(one).collect::<anyhow::Result<_>>()?;
     let more = OPTIONAL_FILES.into_iter().filter_map(|file| Some((file, files.get(file)?)));
-    found.into_iter().chain(more).try_for_each(|(file, text)| write_file(pki, file, text))
+    let all: Vec<_> = found.into_iter().chain(more).collect();
+    all.iter().try_for_each(|(file, text)| check_free(pki, file, text))?;
+    all.into_iter().try_for_each(|(file, text)| write_file(pki, file, text))
 }
 
-/// Writes one of them.
+/// An error if writing the file would destroy another key or certificate.
+pub(crate) fn check_free(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<()> {
+    let path = pki.join(file);
+    let found = match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        read => read.with_context(|| format!("cannot read {}", path.display()))?,
+    };
+    ensure!(
+        found.is_empty() || found == text,
+        "{} exists and is not this cluster's; it is not overwritten: move it away",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Writes one of them, unless a different file is there.
 pub(crate) fn write_file(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<()> {
+    check_free(pki, file, text)?;
     let path = pki.join(file);
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)
@@ -174,6 +192,14 @@ mod tests {
         let key: CertificateKey = key.to_string().parse().unwrap();
         unseal(&data, &key, to.path()).unwrap();
         assert_eq!(std::fs::read(to.path().join("etcd/ca.key")).unwrap(), b"text of etcd/ca.key");
+
+        unseal(&data, &key, to.path()).unwrap();
+        std::fs::write(to.path().join("sa.key"), "mine").unwrap();
+        std::fs::remove_file(to.path().join("ca.crt")).unwrap();
+        let error = unseal(&data, &key, to.path()).unwrap_err().to_string();
+        assert!(error.contains("sa.key exists"), "{error}");
+        assert_eq!(std::fs::read(to.path().join("sa.key")).unwrap(), b"mine");
+        assert!(!to.path().join("ca.crt").exists(), "all or nothing");
     }
 
     #[test]

@@ -123,6 +123,20 @@ def test_a_directory_volume_is_provisioned_expanded_protected_and_deleted(api, k
     assert not directory.exists()
 
 
+def test_a_volume_that_has_lost_its_data_is_not_replaced_by_an_empty_one(api, kubectl):
+    api.persistentvolumeclaims.create(claim("data", "16Mi"))
+    api.run(mounting("writer", {"data": "data"}, "echo kept >data/file"))
+    api.pods.delete_collection()
+    image = volume_path(api, "data")
+    image.unlink()
+    api.pods.create(mounting("reader", {"data": "data"}))
+    wait_event(api, f"the data of volume {image.name} is missing")
+    assert not image.exists()
+    kubectl(f"annotate --overwrite pv {image.name} kijabi/data=pending")
+    api.pods.wait_condition("reader", "Ready")
+    assert api.exec("reader", "ls -A data") == ""
+
+
 def test_a_retained_volume_keeps_its_data(api, tmp_path):
     local_claim(api, tmp_path)
     api.run(

@@ -1,7 +1,8 @@
 //! Removes everything an agent made: pods, containerd, bridge, nft table, mounts, cgroups, files.
 //!
-//! Idempotent: a second run finds nothing. A newcomer's trap: files are deleted only once no mount
-//! is left below the folder. Deleting through a bind mount would delete somebody else's files.
+//! Idempotent. Files are deleted only once no mount is left below their directory, because deleting
+//! through a bind mount would delete somebody else's files. Persistent volumes stay, and so do disks
+//! that an administrator has mounted on the agent's directories.
 
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,8 @@ use crate::runtime::{Runtime as _, cri::Cri};
 
 /// Sandboxes stopped at the same time.
 const STOPS_MAX: usize = 16;
+/// The directories that hold nothing but the agent's own files.
+const OWN: [&str; 4] = ["containerd", "cni", "pods", "log"];
 
 /// Removes what the agent of `data_dir` made, running pods included. It must not run any more.
 pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
@@ -33,7 +36,9 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         }
     }
     kill_leftovers(&paths);
-    unmount_below(&paths.data)?;
+    for directory in OWN {
+        unmount_inside(&paths.data.join(directory))?;
+    }
     unmount_below(&paths.outside_state())?;
     let _ = std::fs::remove_dir_all(paths.outside_state());
     for device in [paths.bridge(), paths.tunnel(), paths.balancers()] {
@@ -60,14 +65,8 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     for entry in std::fs::read_dir(&paths.logs).into_iter().flatten().flatten() {
         crate::pod_logs::VAR_LOG.remove(&entry.path());
     }
-    for folder in ["containerd", "cni", "pods", "log"] {
-        let folder = paths.data.join(folder);
-        match std::fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(Error::file(folder)(error));
-            }
-            _ => {}
-        }
+    for directory in OWN.map(|name| paths.data.join(name)) {
+        remove_directory(&directory).map_err(Error::file(&directory))?;
     }
     for file in ["device-plugins", crate::image::access::FILE, crate::image::preload::RECORD] {
         let _ = std::fs::remove_file(paths.data.join(file));
@@ -76,6 +75,29 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     let _ = std::fs::remove_dir(&paths.certs);
     let _ = std::fs::remove_dir(&paths.data);
     Ok(())
+}
+
+/// Removes a directory with all in it. A mount point is only emptied, and a link is not followed.
+fn remove_directory(directory: &Path) -> std::io::Result<()> {
+    if directory.is_symlink() || !directory.try_exists()? {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if !entry.file_type()?.is_dir() {
+            std::fs::remove_file(entry.path())?;
+        } else if entry.file_name() != "lost+found" {
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
+    let _ = std::fs::remove_dir(directory);
+    Ok(())
+}
+
+/// Detaches the mounts inside a directory, but not one on the directory itself.
+fn unmount_inside(directory: &Path) -> Result<(), Error> {
+    let mounts = mounts_below(directory).into_iter();
+    mounts.filter(|point| point != directory).try_for_each(|point| unmount_below(&point))
 }
 
 async fn remove_pods(paths: &Paths) {

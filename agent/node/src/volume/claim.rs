@@ -189,7 +189,7 @@ impl Claims {
             return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
-        match self.local_path.make_own(&persistent).await? {
+        match self.local_path.make_own(&persistent, self.drivers.client.get()).await? {
             Some(path) if enforced_bytes(&persistent).is_some() => {
                 Ok(Behind::Sized(path, Key::of(&found)))
             }

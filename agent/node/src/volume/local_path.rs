@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::jiff::Timestamp;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation, phase_of};
 use kijabi_client::{Cache, Key, WorkQueue};
@@ -25,18 +26,23 @@ const PROVISIONER: &str = "kijabi/local-path";
 const FINALIZER: &str = "kijabi/local-path";
 const ROOT_NOTE: &str = "kijabi/local-path";
 const NODE_LABEL: &str = "kijabi/node";
+/// Annotation of a volume: [`PENDING`] from the provisioner, [`CREATED`] once the node has its data.
+const DATA: &str = "kijabi/data";
+const PENDING: &str = "pending";
+const CREATED: &str = "created";
 
 /// The volumes of one node.
 #[derive(Clone)]
 pub(crate) struct LocalPath {
     root: PathBuf,
     node: Arc<str>,
+    started: Timestamp,
 }
 
 // Differs from Kubernetes: the path of a `local` volume of this provisioner may be an image file.
 impl LocalPath {
     pub(crate) fn new(root: PathBuf, node: &str) -> Self {
-        Self { root, node: node.into() }
+        Self { root, node: node.into(), started: crate::time::now() }
     }
 
     /// The path of a volume that was made for this node; none if it is another kind of volume.
@@ -51,18 +57,48 @@ impl LocalPath {
         (is_own && is_below).then_some(path)
     }
 
-    /// Creates the volume if it is this node's and does not exist yet, and returns its path.
+    /// Whether the volume has never had data.
+    fn is_new(&self, volume: &PersistentVolume) -> bool {
+        match annotation(&volume.metadata, DATA) {
+            Some(state) => state == PENDING,
+            // From an older provisioner. Had this agent created the data, it would have noted it.
+            None => {
+                volume.metadata.creation_timestamp.as_ref().is_some_and(|it| it.0 > self.started)
+            }
+        }
+    }
+
+    /// The path of the volume if it is this node's. A new volume is created; one that has lost its
+    /// data is an error.
     pub(super) async fn make_own(
         &self,
         volume: &PersistentVolume,
+        client: Option<&kube::Client>,
     ) -> Result<Option<PathBuf>, String> {
         let Some(path) = self.own(volume) else { return Ok(None) };
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
+        if !self.is_new(volume) {
+            return match tokio::fs::try_exists(&path).await {
+                Ok(true) => Ok(Some(path)),
+                Ok(false) => Err(format!(
+                    "the data of volume {name} is missing from {}: restore it, or start with an \
+                     empty volume: kubectl annotate --overwrite pv {name} {DATA}={PENDING}",
+                    path.display()
+                )),
+                Err(error) => Err(format!("{}: {error}", path.display())),
+            };
+        }
         let (root, bytes) = (self.root.clone(), enforced_bytes(volume));
-        blocking(move || match make(&root, &path, bytes) {
-            Ok(()) => Ok(Some(path)),
+        let path = blocking(move || match make(&root, &path, bytes) {
+            Ok(()) => Ok(path),
             Err(error) => Err(format!("{}: {error}", path.display())),
         })
-        .await
+        .await?;
+        // Before any pod writes to it.
+        if let Some(client) = client {
+            note_created(&Api::all(client.clone()), name).await?;
+        }
+        Ok(Some(path))
     }
 
     /// Says where the folders are, and takes those away whose volumes are deleted, until `shutdown`.
@@ -84,7 +120,7 @@ impl LocalPath {
                 match outcome {
                     Ok(()) => drop(queue.forget(&key)),
                     Err(error) => {
-                        tracing::warn!(volume = %key, %error, "the volume's folder stays for now");
+                        tracing::warn!(volume = %key, %error, "local volume sync failed, retrying");
                         queue.retry(key);
                     }
                 }
@@ -116,7 +152,12 @@ impl LocalPath {
         let is_due = volume.metadata.deletion_timestamp.is_some()
             && finalizers.iter().any(|one| one == FINALIZER)
             && phase_of(volume) != "Bound";
+        let name = volume.metadata.name.as_deref().unwrap_or_default();
         if !is_due {
+            let is_noted = annotation(&volume.metadata, DATA) == Some(CREATED);
+            if !is_noted && self.own(volume).is_some_and(|path| path.exists()) {
+                note_created(volumes, name).await?;
+            }
             return Ok(());
         }
         let spec = volume.spec.as_ref();
@@ -134,13 +175,18 @@ impl LocalPath {
         }
         let mut freed = volume.clone();
         freed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
-        let name = volume.metadata.name.as_deref().unwrap_or_default();
         match volumes.replace(name, &PostParams::default(), &freed).await {
             // Gone or changed: then the watch brings it back here.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
             outcome => outcome.map(drop).map_err(|error| error.to_string()),
         }
     }
+}
+
+async fn note_created(volumes: &Api<PersistentVolume>, name: &str) -> Result<(), String> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {DATA: CREATED}}}));
+    let patched = volumes.patch(name, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(|error| format!("cannot annotate volume {name}: {error}"))
 }
 
 /// The size of a volume that is to have a file system of its own.
@@ -186,7 +232,8 @@ mod tests {
         let folders = LocalPath::new(root.clone(), "a");
         let volume = |path: PathBuf, node: &str, by: &str| -> PersistentVolume {
             serde_json::from_value(json!({
-                "metadata": {"labels": {NODE_LABEL: node}, "annotations": {PROVISIONED_BY: by}},
+                "metadata": {"labels": {NODE_LABEL: node},
+                    "annotations": {PROVISIONED_BY: by, DATA: PENDING}},
                 "spec": {"local": {"path": path}}}))
             .unwrap()
         };
@@ -203,10 +250,21 @@ mod tests {
             assert_eq!(found, is_own.then(|| path.clone()), "{path:?} {node} {by}");
         }
         let own = volume(root.join("pvc-1"), "a", PROVISIONER);
-        let made = folders.make_own(&own).await.unwrap().unwrap();
+        let made = folders.make_own(&own, None).await.unwrap().unwrap();
         std::fs::write(made.join("data"), "x").unwrap();
-        folders.make_own(&own).await.unwrap();
+        folders.make_own(&own, None).await.unwrap();
         assert!(made.join("data").exists(), "what is there stays");
-        assert_eq!(std::fs::metadata(made).unwrap().permissions().mode() & 0o777, 0o777);
+        assert_eq!(std::fs::metadata(&made).unwrap().permissions().mode() & 0o777, 0o777);
+
+        std::fs::remove_dir_all(&made).unwrap();
+        let (mut noted, mut older) = (own.clone(), own);
+        noted.metadata.annotations.as_mut().unwrap().insert(DATA.into(), CREATED.into());
+        older.metadata.annotations.as_mut().unwrap().remove(DATA);
+        older.metadata.creation_timestamp =
+            serde_json::from_value(json!("2020-01-01T00:00:00Z")).unwrap();
+        for lost in [noted, older] {
+            let error = folders.make_own(&lost, None).await.unwrap_err();
+            assert!(error.contains("is missing from") && !made.exists(), "{error}");
+        }
     }
 }

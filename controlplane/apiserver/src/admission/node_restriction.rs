@@ -283,13 +283,14 @@ fn own_node(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> 
     }
 }
 
-/// A node takes its finalizer off a volume when the data is gone, and changes nothing else of it.
+/// A node notes that it has created a volume's data, and takes its finalizer off when the data is gone.
 fn volume(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Option<String> {
     let rest = |volume: &Value| {
         let mut rest = volume.clone();
         for field in ["finalizers", "managedFields", "resourceVersion"] {
             rest["metadata"][field] = Value::Null;
         }
+        rest["metadata"]["annotations"]["kijabi/data"] = Value::Null;
         rest
     };
     let is_same = attributes.old.map(&rest) == object.map(&rest);

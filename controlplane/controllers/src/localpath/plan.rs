@@ -61,7 +61,8 @@ pub(crate) fn volume(
         "metadata": {
             "name": volume,
             "labels": {NODE_LABEL: name},
-            "annotations": {PROVISIONED_BY: PROVISIONER},
+            // The node creates the data only while it is pending, so that a loss is noticed.
+            "annotations": {PROVISIONED_BY: PROVISIONER, "kijabi/data": "pending"},
             "finalizers": [FINALIZER],
         },
         "spec": {
