@@ -13,21 +13,21 @@ use kijabi_server::backup::{Endpoint, HashCheck, NewMember};
 
 use crate::cli::machine;
 
-/// By how much a restore raises the revision: more than any cluster writes between two backups.
+/// How much a restore raises the revision where the clock cannot decide it.
 pub(crate) const BUMP: u64 = 1_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
     /// Save a snapshot of a running member.
     Save(Save),
-    /// Print hash, revision, keys and size of a snapshot.
+    /// Print hash, revision, keys and size of a snapshot, or verify a cluster backup.
     Status(Status),
     /// Make a member of a new cluster from a snapshot.
     Restore(Restore),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(Hash),
-    /// Save a whole cluster, on a machine of its control plane; `kijabi init --from-backup` brings
-    /// it back.
+    /// Back up a whole cluster, on a control plane machine; `kijabi recover --from-backup` and
+    /// `kijabi init --from-backup` restore it.
     Cluster(machine::BackupCluster),
 }
 
@@ -130,9 +130,10 @@ pub(crate) struct Restore {
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) target: Target,
-    /// How much to raise the revision, so that clients never see one twice; 0 keeps it.
-    #[arg(long, default_value_t = BUMP)]
-    pub(crate) bump_revision: u64,
+    /// How much to raise the revision, so that clients never see one twice; 0 keeps it. [default: up
+    /// to the time in microseconds; for a cluster of several members, 1000000000]
+    #[arg(long)]
+    pub(crate) bump_revision: Option<u64>,
     /// Compact everything before the raised revision, so that no watch goes on from before;
     /// `--mark-compacted=false` keeps the history. [default: true if the revision is raised]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]

@@ -24,24 +24,45 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
             let saved = save(&endpoint, &args.file).await?;
             print::status(&saved.status, args.output.write_out)
         }),
+        Backup::Status(args) if cluster::is_backup(&args.file) => {
+            print::cluster(&cluster::verify(&args.file)?.description, args.output.write_out)
+        }
         Backup::Status(args) => {
-            let file = SnapshotFile::open(&args.file, HashCheck::IfThere)?;
+            // The error's text includes its causes.
+            let file = SnapshotFile::open(&args.file, HashCheck::IfThere);
+            let file = file.map_err(|error| anyhow::anyhow!("{error}"))?;
             print::status(&file.status()?, args.output.write_out)
         }
-        Backup::Restore(args) => {
-            let member = args.target.member(args.bump_revision, args.mark_compacted)?;
-            let path = args.file.clone();
-            let import = Import { path, wal_dir: None, check: args.target.check() };
-            anyhow::ensure!(
-                !args.file.is_dir(),
-                "{} is a folder: use kijabi import",
-                args.file.display()
-            );
-            restored(&member.make(&import.open()?)?, &member.data_dir, args.output.write_out)
-        }
+        Backup::Restore(args) => restore(&args),
         Backup::Hash(args) => hash(args),
         Backup::Cluster(args) => component::run(|_| cluster::backup(args)),
     }
+}
+
+fn restore(args: &flags::Restore) -> anyhow::Result<()> {
+    let file = args.file.display();
+    anyhow::ensure!(!args.file.is_dir(), "{file} is a folder: use kijabi import");
+    anyhow::ensure!(
+        !cluster::is_backup(&args.file),
+        "{file} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`"
+    );
+    let bump = args.bump_revision.unwrap_or(flags::BUMP);
+    let mut member = args.target.member(bump, args.mark_compacted)?;
+    let import = Import { path: args.file.clone(), wal_dir: None, check: args.target.check() };
+    let source = import.open()?;
+    // Several members must come to the same revision, whenever each is restored.
+    if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
+        member.bump_revision = bump_by_clock(&args.file)?;
+    }
+    restored(&member.make(&source)?, &member.data_dir, args.output.write_out)
+}
+
+/// How much to raise the revision of a snapshot so that it becomes the time in microseconds. No store
+/// writes that fast, so this is above all that earlier restores have reached, of whichever snapshot.
+pub(crate) fn bump_by_clock(snapshot: &std::path::Path) -> anyhow::Result<u64> {
+    let revision = SnapshotFile::open(snapshot, HashCheck::Skipped)?.status()?.revision;
+    let now = kijabi_common::clock::wall_ms().saturating_mul(1_000);
+    Ok(now.checked_sub(revision.unsigned_abs()).filter(|bump| *bump > 0).unwrap_or(flags::BUMP))
 }
 
 /// Runs `kijabi import`.

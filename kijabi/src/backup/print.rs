@@ -24,6 +24,12 @@ pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> 
     print(&heads, &[row], &serde_json::to_value(status)?, format)
 }
 
+/// What a cluster backup says of itself.
+pub(super) fn cluster(backup: &super::cluster::Description, format: Format) -> anyhow::Result<()> {
+    let row = vec![backup.time.clone(), backup.node_name.clone(), backup.kijabi.clone()];
+    print(&["TIME", "NODE", "VERSION"], &[row], &serde_json::to_value(backup)?, format)
+}
+
 /// A new member.
 pub(super) fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Result<()> {
     let row = vec![

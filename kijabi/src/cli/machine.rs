@@ -4,11 +4,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use crate::backup::cluster::Location;
 use crate::cli::DataDir;
 use crate::cli::ingress::IngressPorts;
+use crate::setup::node_flags;
 
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
@@ -29,19 +30,35 @@ pub(crate) struct Machine {
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,
-    /// This machine's address for the others; that of the default route if not given.
-    #[arg(long)]
+    /// This machine's address for the others. Default: for init that of the default route, for join
+    /// the one that reaches the server; a worker then follows changes of it.
+    #[arg(long, visible_alias = "node-ip", value_name = "ADDRESS")]
     pub(crate) apiserver_advertise_address: Option<IpAddr>,
+    /// A label for the Node; may be repeated.
+    #[arg(long, alias = "node-labels", value_delimiter = ',', value_name = "KEY=VALUE", value_parser = node_flags::label)]
+    pub(crate) node_label: Vec<(String, String)>,
+    /// A taint that the Node is registered with; may be repeated.
+    #[arg(
+        long,
+        alias = "register-with-taints",
+        value_delimiter = ',',
+        value_name = "KEY=VALUE:EFFECT"
+    )]
+    pub(crate) node_taint: Vec<String>,
     /// Port of the API server.
     #[arg(long, default_value_t = 6443)]
     pub(crate) apiserver_bind_port: u16,
     /// More names and addresses for the API server's certificate.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, visible_alias = "tls-san", value_delimiter = ',', value_name = "NAME")]
     pub(crate) apiserver_cert_extra_sans: Vec<String>,
     /// A flag of kube-apiserver for this machine, such as audit-log-path=/var/log/audit.log; may be
     /// repeated.
     #[arg(long, alias = "kube-apiserver-arg", value_name = "NAME=VALUE")]
     pub(crate) apiserver_arg: Vec<String>,
+    /// A flag of etcd for this machine's store member, such as quota-backend-bytes=8589934592; may be
+    /// repeated.
+    #[arg(long, alias = "store-arg", value_name = "NAME=VALUE")]
+    pub(crate) etcd_arg: Vec<String>,
     /// Port of the node agent's server.
     #[arg(long, default_value_t = 10250)]
     pub(crate) kubelet_port: u16,
@@ -64,17 +81,20 @@ pub(crate) struct Machine {
     /// Checks whose errors are shown as warnings, by name, such as Swap; `all` means all.
     #[arg(long, value_delimiter = ',')]
     pub(crate) ignore_preflight_errors: Vec<String>,
-    /// Folder that the cluster is backed up to by itself, or s3://BUCKET/KEY; only one machine does
+    /// Directory for scheduled backups of the cluster, or s3://BUCKET/KEY; only one machine does
     /// it at a time. Each cluster needs its own: old backups in there are removed.
     #[arg(long)]
     pub(crate) backup_dir: Option<Location>,
     /// Time between two of these backups.
     #[arg(long, default_value = "12h", requires = "backup_dir")]
     pub(crate) backup_every: String,
-    /// How many of them are kept in the folder.
+    /// How many of them are kept.
     #[arg(long, default_value_t = 5, requires = "backup_dir",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) backup_keep: u32,
+    /// Run the checks and print the machine's settings, but change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Run in the background without systemd.
     #[arg(long)]
     pub(crate) detached: bool,
@@ -87,10 +107,13 @@ pub(crate) struct Machine {
 pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) machine: Machine,
+    /// A DNS name or load balancer for all API servers. It goes into their certificates and admin.conf.
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = node_flags::endpoint)]
+    pub(crate) control_plane_endpoint: Option<String>,
     /// The token that other machines join with; a random one if not given.
     #[arg(long)]
     pub(crate) token: Option<String>,
-    /// How long the token counts, such as 24h; 0 means for ever.
+    /// Lifetime of the token, such as 24h; 0 means no expiry.
     #[arg(long, default_value = "24h0m0s")]
     pub(crate) token_ttl: String,
     /// Range of all pods' addresses; 172.16.0.0/16 if not given.
@@ -106,13 +129,13 @@ pub(crate) struct Init {
     /// nodes report every 10 s. 50s if not given.
     #[arg(long, value_parser = grace_period)]
     pub(crate) node_monitor_grace_period: Option<String>,
-    /// Upload the control plane's certificates, so that more machines can carry it.
+    /// Upload the control plane's certificates, so that more machines can join it.
     #[arg(long)]
     pub(crate) upload_certs: bool,
     /// Encrypt Secrets in the store with a new key, which joining machines and backups receive.
     #[arg(long)]
     pub(crate) secrets_encryption: bool,
-    /// Bring a cluster back from this file or s3://BUCKET/KEY, which `kijabi backup cluster` has made.
+    /// Restore the cluster from this file or s3://BUCKET/KEY, written by `kijabi backup cluster`.
     #[arg(
         long,
         conflicts_with_all = [
@@ -123,20 +146,20 @@ pub(crate) struct Init {
         ]
     )]
     pub(crate) from_backup: Option<Location>,
-    /// Go on with the stopped cluster of kubeadm on this machine; its files are only read.
+    /// Take over the stopped kubeadm cluster on this machine; its files are only read.
     #[arg(
         long,
-        value_name = "FOLDER",
+        value_name = "DIR",
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "/etc/kubernetes",
         conflicts_with_all = ["from_backup", "service_cidr", "service_dns_domain"]
     )]
     pub(crate) from_kubeadm: Option<PathBuf>,
-    /// Go on with the stopped cluster of k3s on this machine; its files are only read.
+    /// Take over the stopped k3s cluster on this machine; its files are only read.
     #[arg(
         long,
-        value_name = "FOLDER",
+        value_name = "DIR",
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "/var/lib/rancher/k3s/server",
@@ -171,16 +194,16 @@ pub(crate) struct Join {
     pub(crate) server: String,
     #[command(flatten)]
     pub(crate) machine: Machine,
-    /// A token of the cluster.
+    /// A bootstrap token of the cluster.
     #[arg(long)]
     pub(crate) token: String,
-    /// Hash of the public key of the cluster's authority, as `kijabi init` prints it.
+    /// Hash of the public key of the cluster's CA, as `kijabi init` prints it.
     #[arg(long, value_delimiter = ',')]
     pub(crate) discovery_token_ca_cert_hash: Vec<String>,
-    /// Trust the token alone to tell the right cluster.
+    /// Verify the cluster by the token alone, without the hash of its CA.
     #[arg(long)]
     pub(crate) discovery_token_unsafe_skip_ca_verification: bool,
-    /// Carry the control plane on this machine, too.
+    /// Run the control plane on this machine, too.
     #[arg(long, requires = "certificate_key")]
     pub(crate) control_plane: bool,
 }
@@ -203,16 +226,51 @@ pub(crate) struct Reset {
     pub(crate) delete_volumes: bool,
 }
 
-/// Manage the tokens that machines join with.
+#[derive(Args, Debug)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+    /// Output format.
+    #[arg(long, short, value_enum, default_value = "text")]
+    pub(crate) output: Output,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Output {
+    Text,
+    Json,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Recover {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+    /// Restore this backup of the cluster (a file or s3://BUCKET/KEY) instead of keeping the store's data.
+    #[arg(long, value_name = "BACKUP")]
+    pub(crate) from_backup: Option<Location>,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub(crate) force: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Remove {
+    /// The machine's node name, or the id of its store member.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+}
+
+/// Manage bootstrap tokens.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Make a token count.
+    /// Create a bootstrap token.
     Create {
         #[command(flatten)]
         data: DataDir,
         /// The token; a random one if not given.
         token: Option<String>,
-        /// How long it counts, such as 24h; 0 means for ever.
+        /// Lifetime, such as 24h; 0 means no expiry.
         #[arg(long, default_value = "24h0m0s")]
         ttl: String,
         /// What it is for.
@@ -225,12 +283,12 @@ pub(crate) enum Token {
         #[arg(long)]
         certificate_key: Option<String>,
     },
-    /// Print the tokens.
+    /// List bootstrap tokens.
     List {
         #[command(flatten)]
         data: DataDir,
     },
-    /// Make tokens count no more.
+    /// Delete bootstrap tokens.
     Delete {
         #[command(flatten)]
         data: DataDir,
@@ -238,17 +296,26 @@ pub(crate) enum Token {
         #[arg(required = true)]
         tokens: Vec<String>,
     },
-    /// Print a random token that does not count yet.
+    /// Print a random token without creating it.
     Generate,
 }
 
-/// Look after the certificates of a machine.
+/// Manage this machine's certificates.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
-    /// Print when each certificate of this machine ends. All but authorities renew themselves.
+    /// Print when each certificate of this machine expires. All but CAs renew themselves.
     CheckExpiration {
         #[command(flatten)]
         data: DataDir,
+    },
+    /// Renew this machine's certificates, except CAs and those that you supplied, and restart it.
+    /// Pods keep running.
+    Renew {
+        #[command(flatten)]
+        data: DataDir,
+        /// Accepted as with kubeadm; all are renewed.
+        #[arg(value_parser = ["all"])]
+        which: Option<String>,
     },
     /// Upload the control plane's certificates for two hours and print the key to fetch them with.
     Upload {

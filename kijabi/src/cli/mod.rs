@@ -48,18 +48,26 @@ pub(crate) enum Command {
     Up(Box<Up>),
     /// Stop the cluster on this machine and remove its pods, network and mounts; data is kept.
     Down(Down),
-    /// Make this machine the first one of a cluster of many.
+    /// Create a cluster with this machine as its first control plane node.
     Init(Box<machine::Init>),
-    /// Make this machine a part of a cluster, as a worker or with the control plane.
+    /// Join this machine to a cluster, as a worker or a control plane node.
     Join(Box<machine::Join>),
     /// Run what `init` or `join` made of this machine, until SIGTERM.
     Run(machine::Run),
     /// Remove this machine from its cluster and delete its state; volume data is kept.
     Reset(machine::Reset),
-    /// Manage the tokens that machines join with.
+    /// Show the state of this machine and its cluster; the exit code is 0 if both are healthy.
+    Status(machine::Status),
+    /// Check Services, DNS, the pod network, the disk, clocks and webhooks from this machine.
+    Doctor(DataDir),
+    /// Make this machine the whole control plane: after a loss of quorum, or from a backup.
+    Recover(machine::Recover),
+    /// Remove a machine that is lost for good: its store member and its Node.
+    Remove(machine::Remove),
+    /// Manage bootstrap tokens.
     #[command(subcommand)]
     Token(machine::Token),
-    /// Look after the certificates of a machine.
+    /// Manage this machine's certificates.
     #[command(subcommand)]
     Certs(machine::Certs),
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
@@ -83,7 +91,7 @@ pub(crate) enum Command {
     TestCluster(testing::cluster::TestCluster),
     /// Make load on an etcd endpoint or a Kubernetes cluster and measure it.
     Bench(Box<kijabi_benches::load::Bench>),
-    /// Save, look at and restore snapshots of a store.
+    /// Back up a cluster; save, inspect and restore snapshots of a store.
     #[command(subcommand)]
     Backup(backup::Backup),
     /// Make a store member from a snapshot or a stopped member of etcd.
@@ -114,7 +122,7 @@ pub(crate) enum Command {
 /// Where a cluster of `kijabi up` keeps everything.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DataDir {
-    /// The cluster's folder.
+    /// The data directory.
     #[arg(long, env = "KIJABI_DATA", default_value = "/var/lib/kijabi")]
     pub(crate) data_dir: PathBuf,
 }

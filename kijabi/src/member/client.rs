@@ -82,7 +82,12 @@ impl Client {
     }
 
     pub(crate) async fn list(&self) -> anyhow::Result<Vec<pb::Member>> {
-        let request = self.request(pb::MemberListRequest { linearizable: true });
+        self.members(true).await
+    }
+
+    /// The members; unless `linearizable`, as this one knows them, which needs no quorum.
+    pub(crate) async fn members(&self, linearizable: bool) -> anyhow::Result<Vec<pb::Member>> {
+        let request = self.request(pb::MemberListRequest { linearizable });
         Ok(done(self.cluster().member_list(request).await)?.members)
     }
 
@@ -124,10 +129,12 @@ impl Client {
 
     /// The id of the member that answers.
     pub(crate) async fn member_id(&self) -> anyhow::Result<u64> {
+        Ok(self.status().await?.header.unwrap_or_default().member_id)
+    }
+
+    pub(crate) async fn status(&self) -> anyhow::Result<pb::StatusResponse> {
         let request = self.request(pb::StatusRequest {});
-        let mut maintenance = MaintenanceClient::new(self.channel.clone());
-        let status = done(maintenance.status(request).await)?;
-        Ok(status.header.unwrap_or_default().member_id)
+        done(MaintenanceClient::new(self.channel.clone()).status(request).await)
     }
 }
 

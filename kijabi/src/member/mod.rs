@@ -5,6 +5,7 @@
 
 pub(crate) mod client;
 mod replace;
+pub(crate) mod survey;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,11 +13,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
 
 use crate::run::up;
+use crate::setup::settings::Settings;
 use client::Client;
 pub(crate) use replace::is_alive;
 
@@ -26,6 +29,9 @@ pub(crate) use replace::is_alive;
 struct Cli {
     #[command(flatten)]
     access: Access,
+    /// Data directory of a control plane machine, whose member is asked unless --endpoints is given.
+    #[arg(long, global = true, env = "KIJABI_DATA", default_value = "/var/lib/kijabi")]
+    data_dir: PathBuf,
     #[command(subcommand)]
     command: Command,
 }
@@ -139,7 +145,17 @@ pub(crate) fn command() -> clap::Command {
 /// Runs a subcommand on its own arguments.
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     let name = OsString::from("kijabi store member");
-    let cli = Cli::parse_from(std::iter::once(name).chain(arguments.iter().cloned()));
+    let given =
+        Cli::command().get_matches_from(std::iter::once(name).chain(arguments.iter().cloned()));
+    let mut cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+    let is_master =
+        matches!(Settings::load(&cli.data_dir), Ok(Some(it)) if it.control_plane.is_some());
+    let is_named = given.value_source("data_dir") == Some(ValueSource::CommandLine);
+    if (is_master || is_named) && given.value_source("endpoints") == Some(ValueSource::DefaultValue)
+    {
+        let Access { user, command_timeout, .. } = cli.access;
+        cli.access = Access { user, command_timeout, ..Access::of_machine(&cli.data_dir) };
+    }
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -150,7 +166,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
 }
 
 fn run(cli: Cli) -> anyhow::Result<()> {
-    let Cli { access, command } = cli;
+    let Cli { access, command, .. } = cli;
     if let Command::Replace(replace) = command {
         return replace::run(access, replace);
     }

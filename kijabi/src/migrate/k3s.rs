@@ -74,6 +74,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
             service_dns_domain,
             node_monitor_grace_period: None,
             service_account_issuers: vec![issuer],
+            control_plane_endpoint: None,
         },
         names,
         address: ["advertise-address", "node-ip"]

@@ -100,6 +100,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
                 .get("node-monitor-grace-period")
                 .map(str::to_owned),
             service_account_issuers: api.all("service-account-issuer"),
+            control_plane_endpoint: None,
         },
         names,
         address: api.get("advertise-address").and_then(|address| address.parse().ok()),

@@ -95,6 +95,7 @@ impl Old {
             }
             found = Some(survey);
             let pki = data.join(up::PKI_FOLDER);
+            self.files.iter().try_for_each(|(file, text)| sealed::check_free(&pki, file, text))?;
             self.files.iter().try_for_each(|(file, text)| sealed::write_file(&pki, file, text))
         })?;
         let survey = found.context("the store was looked at")?;

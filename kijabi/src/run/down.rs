@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::cli;
 use crate::run::up;
-use crate::setup::{layout, say};
+use crate::setup::{layout, lock, say};
 
 /// How long a running cluster may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(20);
@@ -34,8 +34,24 @@ pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
 /// The process that runs this folder's cluster. The pid file alone does not tell: the number may
 /// have passed to another program, so what it was started as must be a `kijabi up` or `kijabi run`.
 pub(crate) fn running(data: &Path) -> Option<Pid> {
-    let text = std::fs::read_to_string(data.join(up::PID_FILE)).ok()?;
-    let pid: i32 = text.trim().parse().ok()?;
+    let text = std::fs::read_to_string(data.join(up::PID_FILE)).unwrap_or_default();
+    text.trim().parse().ok().and_then(as_cluster).or_else(|| lock_holder(data))
+}
+
+/// The `kijabi run` that has the directory's lock open, for when the pid file is lost.
+fn lock_holder(data: &Path) -> Option<Pid> {
+    let lock = data.join(lock::FILE).canonicalize().ok()?;
+    let processes = std::fs::read_dir("/proc").ok()?.flatten();
+    let mut pids =
+        processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
+    pids.find(|pid| {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
+        let mut files = files.into_iter().flatten().flatten();
+        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == lock))
+    })
+}
+
+fn as_cluster(pid: i32) -> Option<Pid> {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut arguments = arguments.split(|byte| *byte == 0);
     let is_kijabi = arguments.next()?.ends_with(b"kijabi");

@@ -29,7 +29,8 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     // Libraries that narrate every connection or request are heard from warnings on only, unless
     // the filter names them. What the Kubernetes client says of failed requests, callers know.
     let quiet = ",h2=warn,hyper=warn,tower=warn,rustls=warn,kube=warn,openraft=warn,\
-                 kube_client::client::builder=off,object_store=warn,\
+                 kube_client::client::builder=off,kube_client::client::tls=error,\
+                 object_store=warn,\
                  openraft::raft::responder=error";
     let filter = if filter.contains('=') { filter.to_owned() } else { format!("{filter}{quiet}") };
     tracing_subscriber::fmt()

@@ -30,7 +30,7 @@ use crate::cli::machine as flags;
 use crate::run::{component, logging, up};
 use crate::setup::identity::NodeIdentity;
 use crate::setup::settings::{ControlPlane, Settings};
-use crate::setup::{encryption, expiry, skew};
+use crate::setup::{address, encryption, expiry, layout, skew, store_args};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
@@ -38,9 +38,7 @@ const LOCAL_KUBECONFIG: &str = "local.conf";
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
     let data = up::folder(&args.data.data_dir)?;
-    let settings = Settings::load(&data)?.with_context(|| {
-        format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
-    })?;
+    let (data, mut settings) = Settings::of_machine(&data)?;
     let pid_file = data.join(up::PID_FILE);
     let lock = crate::setup::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
@@ -49,6 +47,9 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     // It stays while the roles start anew: clients wait in its queue.
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
     let ended = loop {
+        if let Err(error) = address::settle(&data, &mut settings) {
+            break Err(error);
+        }
         let term = shutdown.child();
         let ended = match &settings.control_plane {
             Some(plane) => control_plane(&settings, plane, &data, &local, &term).await,
@@ -58,7 +59,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
         if ended.is_err() || shutdown.is_triggered() {
             break ended;
         }
-        tracing::info!("certificates are due: the roles start anew");
+        tracing::info!("restarting the roles for a new certificate or address");
     };
     let _ = std::fs::remove_file(&pid_file);
     drop(lock);
@@ -74,9 +75,9 @@ async fn control_plane(
     term: &Shutdown,
 ) -> anyhow::Result<()> {
     let pki = data.join(up::PKI_FOLDER);
-    crate::setup::layout::check_keys(data, true)?;
+    layout::check_keys(data, true)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
-    let config = store_config(settings, plane, data, &store_pki);
+    let config = store_config(settings, plane, data, &store_pki)?;
     stored::check(data)?;
     let member = tokio::select! {
         // The others may take long to come.
@@ -101,7 +102,7 @@ async fn with_store(
 ) -> anyhow::Result<()> {
     let api = ApiServer::start(apiserver_config(settings, plane, data)?).await?;
     let pki = api.pki().clone();
-    write_private(&data.join(up::ADMIN_KUBECONFIG), pki.admin_kubeconfig()?.as_bytes())?;
+    write_private(&data.join(up::ADMIN_KUBECONFIG), settings.admin_kubeconfig(&pki)?.as_bytes())?;
     let via_local = pki.admin_kubeconfig_via(local.local_addr().context("a bound socket")?)?;
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
@@ -120,6 +121,7 @@ async fn with_store(
         tokio::select! {
             () = term.wait() => Ok(()),
             () = expiry::due(data) => Ok(()),
+            () = address::changed(data, settings) => Ok(()),
             ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
         }
@@ -209,7 +211,7 @@ async fn worker(
     let look = skew::look(known.clone(), ca_pem.clone(), false);
     tasks::spawn_until("version skew", stop.clone(), look);
     let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
-    let renewed = files.renew(&settings.node_name, settings.node_ip, balancer.address());
+    let renewed = files.renew(settings, balancer.address());
     tokio::select! {
         () = term.wait() => return Ok(()),
         renewed = renewed => renewed?,
@@ -220,6 +222,7 @@ async fn worker(
     start_agent(settings, data, node, &files, &mut roles)?;
     let ended = tokio::select! {
         () = term.wait() => Ok(()),
+        () = address::changed(data, settings) => Ok(()),
         () = expiry::due(data) => Ok(()),
         ended = roles.first_end() => ended,
     };
@@ -250,6 +253,7 @@ fn start_agent(
     config.cluster_domain.clone_from(&settings.cluster.service_dns_domain);
     config.cluster_dns = up::dns_address(&settings.cluster.service_cidr);
     config.node_ip = Some(settings.node_ip);
+    (config.labels, config.taints) = (settings.node_labels.clone(), settings.taints()?);
     if settings.control_plane.is_some() {
         config.components =
             vec!["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
@@ -265,7 +269,7 @@ fn store_config(
     plane: &ControlPlane,
     data: &Path,
     pki: &StorePki,
-) -> kijabi_server::Config {
+) -> anyhow::Result<kijabi_server::Config> {
     let url = |port: u16| format!("https://{}", SocketAddr::new(settings.node_ip, port));
     let tls = |(cert, key)| TlsFiles {
         cert_file: Some(cert),
@@ -276,7 +280,7 @@ fn store_config(
     };
     let own = format!("{}={}", settings.node_name, url(plane.store_peer_port));
     let joins = !plane.store_joins.is_empty();
-    kijabi_server::Config {
+    Ok(kijabi_server::Config {
         name: settings.node_name.clone(),
         data_dir: data.join(up::STORE_FOLDER),
         listen_client_urls: vec![up::store_socket(data), url(plane.store_client_port)],
@@ -287,8 +291,8 @@ fn store_config(
         initial_cluster_existing: joins,
         client_tls: tls(pki.server()),
         peer_tls: tls(pki.peer()),
-        ..kijabi_server::Config::default()
-    }
+        ..store_args::config(&plane.store_args).context("store-args")?
+    })
 }
 
 fn apiserver_config(
@@ -305,7 +309,7 @@ fn apiserver_config(
         pki_dir: data.join(up::PKI_FOLDER),
         service_cidr: service_cidr.map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?,
         cluster_domain: settings.cluster.service_dns_domain.clone(),
-        extra_names: plane.cert_extra_sans.clone(),
+        extra_names: settings.api_names(),
         service_account_issuers: settings.cluster.service_account_issuers.clone(),
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()

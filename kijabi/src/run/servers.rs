@@ -97,7 +97,7 @@ impl Servers {
 }
 
 /// The addresses of a slice with their port.
-fn addresses(slice: &EndpointSlice) -> Vec<SocketAddr> {
+pub(crate) fn addresses(slice: &EndpointSlice) -> Vec<SocketAddr> {
     let ports = slice.ports.iter().flatten();
     let Some(port) = ports.filter_map(|port| port.port).find_map(|port| u16::try_from(port).ok())
     else {

@@ -1,10 +1,16 @@
 //! `kijabi certs`: the certificates of this machine.
 
+use std::path::Path;
+
+use anyhow::Context as _;
 use kijabi_common::clock;
 
+use super::identity::NodeIdentity;
 use super::sealed::CertificateKey;
-use super::{expiry, kubeadm, say, token};
+use super::settings::Settings;
+use super::{expiry, init, kubeadm, layout, say, service, token};
 use crate::cli::machine as flags;
+use crate::run::servers::Servers;
 use crate::run::up;
 
 const DAY: u64 = 86_400;
@@ -20,6 +26,7 @@ pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
             kubeadm::upload_certs(&client, &data.data_dir.join(up::PKI_FOLDER), &key).await?;
             say(format_args!("{key}"));
         }
+        flags::Certs::Renew { data, .. } => renew(&data.data_dir).await?,
         flags::Certs::CheckExpiration { data } => {
             let found = expiry::all(&data.data_dir);
             anyhow::ensure!(!found.is_empty(), "{} has no certificates", data.data_dir.display());
@@ -39,5 +46,39 @@ pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+async fn renew(data: &Path) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(data)?;
+    if settings.control_plane.is_some() {
+        layout::check_keys(&data, true)?;
+        service::stop(&data).await?;
+        // A start issues what is missing.
+        for certificate in expiry::all(&data).iter().filter(|it| it.is_generated) {
+            let path = &certificate.path;
+            std::fs::remove_file(path)
+                .with_context(|| format!("cannot remove {}", path.display()))?;
+        }
+        service::resume(&data)?;
+        init::wait_for_api(&data).await?;
+        let serving = data.join("node/serving.crt");
+        let is_written =
+            async || expiry::is_valid(&serving).then_some(()).context("not issued yet");
+        init::until("the node's certificate", &data, is_written).await?;
+        say(format_args!("renewed; copies of {} work until they expire", up::ADMIN_KUBECONFIG));
+        return Ok(());
+    }
+    let mut renewed = Err(anyhow::anyhow!("no API server is known"));
+    for server in Servers::new(&data, None, &settings.node_name).known(&settings.api_servers) {
+        renewed = NodeIdentity::new(&data).request(&settings, server, true).await;
+        if renewed.is_ok() {
+            break;
+        }
+    }
+    renewed?;
+    service::stop(&data).await?;
+    service::resume(&data)?;
+    say(format_args!("renewed"));
     Ok(())
 }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -30,7 +29,7 @@ pub(crate) struct Trust {
 
 /// Finds out the authority of the cluster at `server`, which must know `token`.
 pub(crate) async fn discover(
-    server: SocketAddr,
+    server: &str,
     token: &BootstrapToken,
     trust: &Trust,
 ) -> anyhow::Result<String> {

@@ -3,10 +3,12 @@
 //! Owns: reading their last day, and the rule by which they are made anew: with less than a twelfth
 //! of a year left, as at a start.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kijabi_common::clock;
+use x509_parser::extensions::GeneralName;
 
 /// How often the files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
@@ -22,6 +24,7 @@ pub(crate) struct Certificate {
     pub(crate) is_authority: bool,
     /// Whether Kijabi issued it.
     pub(crate) is_generated: bool,
+    addresses: Vec<Vec<u8>>,
     subject: Vec<u8>,
     issuer: Vec<u8>,
 }
@@ -57,6 +60,15 @@ pub(crate) fn is_valid(path: &Path) -> bool {
     read(path).is_some_and(|certificate| certificate.not_after > clock::wall_ms() / 1_000)
 }
 
+/// Whether the certificate in this file is for this address.
+pub(crate) fn has_address(path: &Path, address: IpAddr) -> bool {
+    let bytes = match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    read(path).is_some_and(|certificate| certificate.addresses.contains(&bytes))
+}
+
 /// The certificates of the machine with this data folder.
 pub(crate) fn all(data: &Path) -> Vec<Certificate> {
     let folders = ["pki", "pki/etcd", "node"].map(|folder| data.join(folder));
@@ -74,7 +86,14 @@ fn read(path: &Path) -> Option<Certificate> {
     let text = std::fs::read_to_string(path).ok()?;
     let der = super::pem::certificates(&text).ok()?.into_iter().next()?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    let addresses = names.filter_map(|name| match name {
+        GeneralName::IPAddress(bytes) => Some(bytes.to_vec()),
+        _ => None,
+    });
     Some(Certificate {
+        addresses: addresses.collect(),
         path: path.to_owned(),
         not_after: u64::try_from(certificate.validity().not_after.timestamp()).ok()?,
         is_authority: certificate.is_ca(),

@@ -3,13 +3,13 @@
 //! Owns: the files and when they are made anew. A machine with the control plane has the cluster's
 //! authority and puts its own certificates here; a worker asks for them.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
-use kijabi_pki::write_private;
+use kijabi_pki::{PublicKey, write_private};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::config::AuthInfo;
 use kube::{Api, Client};
@@ -18,6 +18,7 @@ use serde_json::json;
 use super::csr;
 use super::csr::Purpose;
 use super::expiry;
+use super::settings::Settings;
 
 /// The files of one node.
 #[derive(Clone, Debug)]
@@ -49,7 +50,15 @@ impl NodeIdentity {
 
     /// The cluster's authority.
     pub(crate) fn ca_pem(&self) -> anyhow::Result<String> {
-        self.read("ca.crt")
+        let lost = || {
+            format!(
+                "{}; on a worker, `kijabi join` again restores it",
+                self.path("ca.crt").display()
+            )
+        };
+        let text = self.read("ca.crt").with_context(lost)?;
+        super::pem::certificates(&text).with_context(lost)?;
+        Ok(text)
     }
 
     /// Keeps what a join has brought: the authority, and the certificate for the API servers.
@@ -66,7 +75,18 @@ impl NodeIdentity {
 
     /// Whether the API servers still accept the client certificate.
     pub(crate) fn can_authenticate(&self) -> bool {
-        expiry::is_valid(&self.path("client.pem"))
+        expiry::is_valid(&self.path("client.pem")) && self.is_pair("client.pem", "client.pem")
+    }
+
+    /// Whether one file has the private key of the certificate in the other.
+    fn is_pair(&self, cert: &str, key: &str) -> bool {
+        let of_cert = self.read(cert).ok().and_then(|text| PublicKey::all_from_pem(&text).ok());
+        let key = self.read(key).ok().and_then(|text| kijabi_pki::PrivateKey::from_pem(&text).ok());
+        of_cert.zip(key).is_some_and(|(of_cert, key)| of_cert.first() == Some(key.public()))
+    }
+
+    fn can_serve(&self) -> bool {
+        expiry::is_valid(&self.path("serving.crt")) && self.is_pair("serving.crt", "serving.key")
     }
 
     /// Keeps the certificate of the node's own server.
@@ -103,16 +123,11 @@ impl NodeIdentity {
     /// the next check of their expiry tries again.
     pub(crate) async fn renew(
         &self,
-        node: &str,
-        address: IpAddr,
+        settings: &Settings,
         server: SocketAddr,
     ) -> anyhow::Result<()> {
-        ensure!(
-            self.can_authenticate(),
-            "this node's certificate has expired: run `kijabi join` again with a new token; its pods stay"
-        );
-        match self.request_due(node, address, server).await {
-            Err(error) if expiry::is_valid(&self.path("serving.crt")) => {
+        match self.request(settings, server, false).await {
+            Err(error) if self.can_authenticate() && self.can_serve() => {
                 tracing::warn!("cannot renew the node's certificates: {error:#}");
                 Ok(())
             }
@@ -120,21 +135,31 @@ impl NodeIdentity {
         }
     }
 
-    async fn request_due(
+    /// Asks for the certificates that are due, or for `all`.
+    pub(crate) async fn request(
         &self,
-        node: &str,
-        address: IpAddr,
+        settings: &Settings,
         server: SocketAddr,
+        all: bool,
     ) -> anyhow::Result<()> {
+        ensure!(
+            self.can_authenticate(),
+            "this node's certificate {} has expired or is damaged: run `kijabi join` again with a new \
+             token; its pods stay",
+            self.path("client.pem").display()
+        );
+        let (node, address) = (&settings.node_name, settings.node_ip);
         let ca_pem = self.ca_pem()?;
         let now = clock::wall_ms() / 1_000;
-        if expiry::is_due(&self.path("client.pem"), now) {
+        if all || expiry::is_due(&self.path("client.pem"), now) {
             let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await?;
             self.put_client(&signed, &ca_pem)?;
         }
-        if expiry::is_due(&self.path("serving.crt"), now) {
+        let serving = self.path("serving.crt");
+        let fits = self.can_serve() && expiry::has_address(&serving, address);
+        if all || !fits || expiry::is_due(&serving, now) {
             let client = self.client(server)?;
-            announce(&client, node, address).await?;
+            announce(&client, settings).await?;
             let signed = csr::sign(&client, node, Purpose::Serving(address)).await?;
             self.put_serving(&signed.cert_pem, &signed.key_pem, &ca_pem)?;
         }
@@ -144,10 +169,13 @@ impl NodeIdentity {
 
 /// Tells the cluster that the node has this address, which it must know before it signs a certificate
 /// for it. The agent says the rest once it runs.
-async fn announce(client: &Client, name: &str, address: IpAddr) -> anyhow::Result<()> {
+async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+    let (name, address) = (settings.node_name.as_str(), settings.node_ip);
     let nodes: Api<Node> = Api::all(client.clone());
     if nodes.get_opt(name).await.context("cannot look for the Node")?.is_none() {
-        let node = serde_json::from_value(json!({"metadata": {"name": name}}));
+        // A node may set its taints only when it registers.
+        let spec = json!({"taints": settings.taints()?});
+        let node = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}));
         let node: Node = node.context("a name makes a Node")?;
         nodes.create(&PostParams::default(), &node).await.context("cannot register the Node")?;
     }

@@ -35,13 +35,16 @@ const READY_POLL: Duration = Duration::from_millis(200);
 /// Makes this machine the first one of a new cluster.
 pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let machine = &args.machine;
-    let data = up::folder(&machine.data.data_dir)?;
     let given = args.token.as_deref().map(str::parse::<BootstrapToken>).transpose()?;
     let token = given.unwrap_or_else(bootstrap_token::random);
     let expires = bootstrap_token::ttl(&args.token_ttl).context("--token-ttl")?;
     let expires = expires.map(|seconds| clock::wall_ms() / 1_000 + seconds);
     let key = certificate_key(machine, args.upload_certs)?;
+    if machine.dry_run {
+        return dry_run(&args);
+    }
 
+    let data = up::folder(&machine.data.data_dir)?;
     let settings = prepare(&args, &data).await?;
     say(format_args!("[init] starting the control plane on {}", settings.node_ip));
     let client = start_and_wait(&data, &settings, machine).await?;
@@ -75,6 +78,33 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
+    let data = &args.machine.data.data_dir;
+    let backup = match &args.from_backup {
+        Some(Location::File(file)) => Some(file.as_path()),
+        Some(Location::Object { .. }) => bail!("--dry-run needs the backup as a local file"),
+        None => None,
+    };
+    let settings = first_machine(args, takeover::find(args)?.as_ref(), backup)?;
+    match Settings::load(data)? {
+        Some(before) => ensure!(before == settings, other_settings(args, data)),
+        None => preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?,
+    }
+    settings.print_plan(data)
+}
+
+fn other_settings(args: &flags::Init, data: &Path) -> String {
+    let remedy = match args.from_backup {
+        Some(_) => "`kijabi recover --from-backup` restores a backup in place",
+        None => "`kijabi reset` takes it out of its cluster",
+    };
+    format!(
+        "{} belongs to a machine with other settings (with --backup-dir=s3://…, the AWS_ variables \
+         count, too); {remedy}",
+        data.display()
+    )
+}
+
 /// Fills the data directory, unless an earlier run has, and returns the machine's settings.
 async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     let old = takeover::find(args)?;
@@ -85,16 +115,12 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
             say(format_args!(
                 "[init] going on with an earlier run, which has brought this cluster here"
             ));
-            say(format_args!("[init] to do that once more, `kijabi reset` first"));
+            say(format_args!("[init] `kijabi recover --from-backup` restores a backup again"));
         }
         Some(before) if before == settings => {
             say(format_args!("[init] going on with an earlier run"));
         }
-        Some(_) => bail!(
-            "{} belongs to a machine with other settings (with --backup-dir=s3://…, the AWS_ variables \
-             count, too); `kijabi reset` takes it out of its cluster",
-            data.display()
-        ),
+        Some(_) => bail!(other_settings(args, data)),
         None => {
             say(format_args!("[preflight] checking this machine"));
             preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?;
@@ -184,6 +210,7 @@ fn first_machine(
             service_dns_domain: or(&args.service_dns_domain, flags::SERVICE_DNS_DOMAIN),
             node_monitor_grace_period: args.node_monitor_grace_period.clone(),
             service_account_issuers: Vec::new(),
+            control_plane_endpoint: None,
         };
         (cluster, Vec::new(), None)
     };
@@ -191,6 +218,9 @@ fn first_machine(
     let more: Vec<_> = more.collect();
     plane.cert_extra_sans.extend(more);
     let mut settings = machine_settings(&machine, cluster)?;
+    if let Some(endpoint) = &args.control_plane_endpoint {
+        settings.cluster.control_plane_endpoint = Some(endpoint.clone());
+    }
     settings.control_plane = Some(plane);
     settings.restored_from = time;
     Ok(settings)
@@ -209,6 +239,9 @@ pub(crate) fn machine_settings(
     );
     let name = machine.node_name.clone().unwrap_or_else(component::host_name);
     let mut settings = Settings::new(name, address, cluster);
+    settings.node_labels = machine.node_label.iter().cloned().collect();
+    settings.node_taints.clone_from(&machine.node_taint);
+    settings.taints()?;
     settings.kubelet_port = machine.kubelet_port;
     settings.local_api_port = machine.local_api_port;
     settings.cni = machine.plugins.cni();
@@ -239,7 +272,10 @@ pub(crate) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlP
     let dashed = |flag: &String| format!("--{}", flag.trim_start_matches('-'));
     let apiserver_args: Vec<_> = machine.apiserver_arg.iter().map(dashed).collect();
     cli::SecurityFlags::of(&apiserver_args).context("--apiserver-arg")?;
+    let store_args: Vec<_> = machine.etcd_arg.iter().map(dashed).collect();
+    super::store_args::config(&store_args).context("--etcd-arg")?;
     Ok(ControlPlane {
+        store_args,
         bind_port: machine.apiserver_bind_port,
         cert_extra_sans: machine.apiserver_cert_extra_sans.clone(),
         apiserver_args,
@@ -275,18 +311,28 @@ pub(crate) async fn start_and_wait(
     if crate::run::down::running(data).is_none() {
         service::start(data, machine.detached)?;
     }
-    let kubeconfig = data.join(up::ADMIN_KUBECONFIG);
-    let client = until("the API server", data, async || {
-        let client = component::client_of_file(&kubeconfig).await?;
-        client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
-        Ok(client)
-    })
-    .await?;
+    let client = wait_for_api(data).await?;
     say(format_args!("[init] the API server is ready"));
     let nodes: Api<Node> = Api::all(client.clone());
     let state = wait_for_node(&nodes, data, settings).await?;
     say(format_args!("[init] node {} is {state}", settings.node_name));
     Ok(client)
+}
+
+/// Waits until this machine's API server is ready, and returns the administrator's client of it.
+pub(crate) async fn wait_for_api(data: &Path) -> anyhow::Result<Client> {
+    until("the API server", data, async || {
+        let client = super::token::client(data).await?;
+        is_ready(&client).await?;
+        Ok(client)
+    })
+    .await
+}
+
+/// An error if the API server is not ready.
+pub(crate) async fn is_ready(client: &Client) -> anyhow::Result<()> {
+    client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
+    Ok(())
 }
 
 /// Waits until this machine's node is ready, and returns its state in words. With a third-party CNI
@@ -305,7 +351,7 @@ pub(crate) async fn wait_for_node(
 }
 
 /// An error if the Node is not ready.
-fn ready(node: &Node) -> anyhow::Result<()> {
+pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
     let ready = ready.context("the Node says nothing of its state yet")?;

@@ -8,7 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kijabi_pki::StorePki;
@@ -27,7 +30,7 @@ use super::init::start_and_wait;
 use super::preflight;
 use super::preflight::Plan;
 use super::settings::Settings;
-use super::{api_client, kubeadm, say, service, skew};
+use super::{address, api_client, kubeadm, say, service, skew};
 use crate::cli::machine as flags;
 use crate::member::client::Client as StoreClient;
 use crate::member::{Access, initial_cluster, is_alive};
@@ -43,6 +46,11 @@ const CLUSTER_POLL: Duration = Duration::from_millis(500);
 /// Makes this machine a part of the cluster at `args.server`.
 pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
     let machine = &args.machine;
+    if machine.dry_run {
+        let data = &machine.data.data_dir;
+        ensure!(Settings::load(data)?.is_none(), "{} has joined a cluster already", data.display());
+        return examine(&args, data).await?.settings.print_plan(data);
+    }
     let data = up::folder(&machine.data.data_dir)?;
     let settings = match Settings::load(&data)? {
         Some(mut settings) => {
@@ -53,8 +61,9 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
             );
             say(format_args!("[join] going on with an earlier run"));
             if !args.control_plane {
-                follow_cluster(&args, &data, &mut settings).await?;
                 replace_expired_certificate(&args, &data, &settings.node_name).await?;
+                follow_cluster(&args, &data, &mut settings).await?;
+                take_address(&args, &data, &mut settings).await?;
             }
             settings
         }
@@ -67,7 +76,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
         if crate::run::down::running(&data).is_none() {
             service::start(&data, machine.detached)?;
         }
-        let server = resolve(&args.server).await?;
+        let server = ([127, 0, 0, 1], settings.local_api_port).into();
         let nodes: Api<Node> = Api::all(NodeIdentity::new(&data).client(server)?);
         init::wait_for_node(&nodes, &data, &settings).await?;
     }
@@ -87,7 +96,7 @@ async fn follow_cluster(
     if servers.known(&settings.api_servers).contains(&server) {
         return Ok(());
     }
-    let ca_pem = discovery::discover(server, &args.token.parse()?, &trust(args)).await?;
+    let (_, ca_pem) = discover(args).await?;
     ensure!(
         ca_pem == NodeIdentity::new(data).ca_pem()?,
         "this machine belongs to another cluster than that at {server}; `kijabi reset` takes it out"
@@ -100,29 +109,60 @@ async fn follow_cluster(
     Ok(())
 }
 
-/// Gets a new certificate by the token, for a worker that was off until its own had expired.
+/// Moves a worker to the address that the flags name or, if it has lost its own, to a new one.
+async fn take_address(
+    args: &flags::Join,
+    data: &Path,
+    settings: &mut Settings,
+) -> anyhow::Result<()> {
+    let given = args.machine.apiserver_advertise_address;
+    let found = address::toward(resolve(&args.server).await?);
+    let new = given.or(found.filter(|_| address::check(settings).is_err()));
+    let Some(new) = new.filter(|new| *new != settings.node_ip) else { return Ok(()) };
+    (settings.node_ip, settings.follow_node_ip) = (new, given.is_none());
+    address::check(settings)?;
+    settings.save(data)?;
+    crate::run::down::stop_running(data).await?;
+    say(format_args!("[join] this node's address is {new} now"));
+    Ok(())
+}
+
+/// Gets a new certificate by the token, for a worker whose own has expired or is lost.
 async fn replace_expired_certificate(
     args: &flags::Join,
     data: &Path,
     node: &str,
 ) -> anyhow::Result<()> {
     let identity = NodeIdentity::new(data);
-    if identity.can_authenticate() {
+    let known = identity.ca_pem().ok();
+    if identity.can_authenticate() && known.is_some() {
         return Ok(());
     }
-    let ca_pem = identity.ca_pem()?;
-    let client = bootstrap_client(resolve(&args.server).await?, &ca_pem, &args.token.parse()?)?;
+    let (server, ca_pem) = discover(args).await?;
+    ensure!(
+        known.is_none_or(|known| known == ca_pem),
+        "this machine belongs to another cluster than that at {server}; `kijabi reset` takes it out"
+    );
+    let client = bootstrap_client(&server, &ca_pem, &args.token.parse()?)?;
     identity.put_client(&csr::sign(&client, node, Purpose::Client).await?, &ca_pem)?;
     say(format_args!("[join] the cluster has replaced this node's expired certificate"));
     crate::run::down::stop_running(data).await?;
     Ok(())
 }
 
-fn bootstrap_client(
-    server: SocketAddr,
-    ca_pem: &str,
-    token: &BootstrapToken,
-) -> anyhow::Result<Client> {
+/// The cluster's CA, and the `HOST:PORT` that the server's certificate is valid for: its address, or
+/// the name that was given, as for a load balancer.
+async fn discover(args: &flags::Join) -> anyhow::Result<(String, String)> {
+    let (token, trust): (BootstrapToken, _) = (args.token.parse()?, trust(args));
+    let (address, name) = (resolve(&args.server).await?.to_string(), with_port(&args.server));
+    match discovery::discover(&address, &token, &trust).await {
+        Ok(ca_pem) => Ok((address, ca_pem)),
+        Err(error) if name == address => Err(error),
+        Err(_) => Ok((name.clone(), discovery::discover(&name, &token, &trust).await?)),
+    }
+}
+
+fn bootstrap_client(server: &str, ca_pem: &str, token: &BootstrapToken) -> anyhow::Result<Client> {
     let auth = AuthInfo { token: Some(bootstrap_token::text(token).into()), ..AuthInfo::default() };
     api_client(server, Some(ca_pem), auth)
 }
@@ -138,6 +178,7 @@ fn trust(args: &flags::Join) -> Trust {
 async fn prepare_patiently(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let deadline = clock::now() + CLUSTER_MAX;
     let mut is_told = false;
+    say(format_args!("[join] contacting the cluster at {}", args.server));
     loop {
         match prepare(args, data).await {
             Err(error) if may_pass(&error) && clock::now() < deadline => {
@@ -161,16 +202,28 @@ fn may_pass(error: &anyhow::Error) -> bool {
     })
 }
 
-/// All that is done once, before the machine's own roles start.
-async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
-    let token: BootstrapToken = args.token.parse()?;
-    let server = resolve(&args.server).await?;
-    say(format_args!("[join] looking at the cluster at {server}"));
-    let ca_pem = discovery::discover(server, &token, &trust(args)).await?;
-    let client = bootstrap_client(server, &ca_pem, &token)?;
+/// A cluster that this machine may join.
+struct Examined {
+    settings: Settings,
+    /// `HOST:PORT` of its API.
+    server: String,
+    ca_pem: String,
+    /// With the bootstrap token.
+    client: Client,
+}
+
+/// Verifies the cluster and checks this machine. Nothing is changed.
+async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
+    let (server, ca_pem) = discover(args).await?;
+    let client = bootstrap_client(&server, &ca_pem, &args.token.parse()?)?;
     let cluster = kubeadm::cluster(&client).await?;
-    let mut settings = init::machine_settings(&args.machine, cluster)?;
-    settings.api_servers = vec![server];
+    let resolved = resolve(&args.server).await?;
+    let mut machine = args.machine.clone();
+    let given = machine.apiserver_advertise_address;
+    machine.apiserver_advertise_address = given.or_else(|| address::toward(resolved));
+    let mut settings = init::machine_settings(&machine, cluster)?;
+    settings.follow_node_ip = given.is_none() && !args.control_plane;
+    settings.api_servers = vec![resolved];
     if args.control_plane {
         settings.control_plane = Some(init::control_plane(&args.machine)?);
     } else {
@@ -178,6 +231,7 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
         ensure!(!backs_up, "--backup-dir is for machines of the control plane");
         let has_flags = !args.machine.apiserver_arg.is_empty();
         ensure!(!has_flags, "--apiserver-arg is for machines of the control plane");
+        ensure!(machine.etcd_arg.is_empty(), "--etcd-arg is for machines of the control plane");
     }
     say(format_args!("[preflight] checking this machine"));
     let version = client.apiserver_version().await.context("cannot ask for the version")?;
@@ -186,7 +240,17 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let plan = Plan { misfit, ..init::plan(data, &settings) };
     preflight::check(&plan, &args.machine.ignore_preflight_errors)?;
     refuse_second(&client, &settings, data).await?;
+    Ok(Examined { settings, server, ca_pem, client })
+}
+
+/// All that is done once, before the machine's own roles start.
+async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
+    let Examined { mut settings, server, ca_pem, client } = examine(args, data).await?;
     let _held = super::lock::hold(data)?;
+    if settings.cluster.control_plane_endpoint.is_some() {
+        let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
+        settings.api_servers = servers_behind(&server, &ca_pem, &signed).await?;
+    }
     if args.control_plane {
         join_store(args, data, &client, &mut settings).await?;
     } else if !NodeIdentity::new(data).is_known() {
@@ -198,12 +262,33 @@ async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     Ok(settings)
 }
 
+/// The API servers' own addresses, for a `server` that may be a load balancer. Nodes may read them.
+async fn servers_behind(
+    server: &str,
+    ca_pem: &str,
+    node: &csr::Signed,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let auth = AuthInfo {
+        client_certificate_data: Some(STANDARD.encode(&node.cert_pem)),
+        client_key_data: Some(STANDARD.encode(&node.key_pem).into()),
+        ..AuthInfo::default()
+    };
+    let slices: Api<EndpointSlice> =
+        Api::namespaced(api_client(server, Some(ca_pem), auth)?, "default");
+    let slice = slices.get("kubernetes").await.context("cannot read the API servers' addresses")?;
+    let found = crate::run::servers::addresses(&slice);
+    ensure!(!found.is_empty(), "the service default/kubernetes has no endpoints");
+    Ok(found)
+}
+
+fn with_port(server: &str) -> String {
+    let server = server.trim_start_matches("https://").trim_end_matches('/');
+    if server.contains(':') { server.to_owned() } else { format!("{server}:{DEFAULT_PORT}") }
+}
+
 /// `HOST[:PORT]` as an address.
 async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
-    let server = server.trim_start_matches("https://").trim_end_matches('/');
-    let with_port =
-        if server.contains(':') { server.to_owned() } else { format!("{server}:{DEFAULT_PORT}") };
-    let mut found = tokio::net::lookup_host(&with_port)
+    let mut found = tokio::net::lookup_host(with_port(server))
         .await
         .with_context(|| format!("{server} cannot be resolved"))?;
     found.next().with_context(|| format!("{server} has no address"))

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::bootstrap_token;
+use super::node_flags::host_of;
 use super::sealed;
 use super::sealed::CertificateKey;
 use super::settings::Cluster;
@@ -58,6 +59,9 @@ struct Component {
     /// Its flags, as `name` and `value`.
     #[serde(default)]
     extra_args: Vec<Argument>,
+    /// Names in the certificates of all API servers.
+    #[serde(default, rename = "certSANs", skip_serializing_if = "Vec::is_empty")]
+    cert_sans: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,7 +82,7 @@ struct Networking {
 
 impl Component {
     fn is_as_usual(&self) -> bool {
-        self.extra_args.is_empty()
+        self.extra_args.is_empty() && self.cert_sans.is_empty()
     }
 
     /// The value of a flag, if it is given.
@@ -113,6 +117,8 @@ pub(crate) async fn publish(
     ca_pem: &str,
     cluster: &Cluster,
 ) -> anyhow::Result<()> {
+    let endpoint = cluster.control_plane_endpoint.as_deref();
+    let server = endpoint.map_or_else(|| server.to_string(), str::to_owned);
     let kubeconfig = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -136,27 +142,7 @@ pub(crate) async fn publish(
     };
     apply(Api::namespaced(client.clone(), "kube-public"), &info).await?;
 
-    let grace_period = cluster.node_monitor_grace_period.clone();
-    let grace_period = grace_period.map(|value| Argument { name: GRACE_PERIOD.into(), value });
-    let configuration = ClusterConfiguration {
-        api_version: "kubeadm.k8s.io/v1beta4".into(),
-        kind: "ClusterConfiguration".into(),
-        control_plane_endpoint: server.to_string(),
-        kubernetes_version: kijabi_agent::KUBELET_VERSION.into(),
-        networking: Networking {
-            dns_domain: cluster.service_dns_domain.clone(),
-            pod_subnet: cluster.pod_network_cidr.clone(),
-            service_subnet: cluster.service_cidr.clone(),
-        },
-        controller_manager: Component { extra_args: grace_period.into_iter().collect() },
-        api_server: Component {
-            extra_args: cluster
-                .service_account_issuers
-                .iter()
-                .map(|issuer| Argument { name: ISSUER.into(), value: issuer.clone() })
-                .collect(),
-        },
-    };
+    let configuration = configuration(cluster, server);
     let configuration = serde_saphyr::to_string(&configuration).context("the configuration")?;
     let config = ConfigMap {
         metadata: named("kube-system", "kubeadm-config"),
@@ -172,6 +158,35 @@ pub(crate) async fn publish(
         ..ConfigMap::default()
     };
     apply(Api::namespaced(client.clone(), "kube-system"), &config).await
+}
+
+fn configuration(cluster: &Cluster, server: String) -> ClusterConfiguration {
+    let grace_period = cluster.node_monitor_grace_period.clone();
+    let grace_period = grace_period.map(|value| Argument { name: GRACE_PERIOD.into(), value });
+    let endpoint = cluster.control_plane_endpoint.as_deref();
+    ClusterConfiguration {
+        api_version: "kubeadm.k8s.io/v1beta4".into(),
+        kind: "ClusterConfiguration".into(),
+        control_plane_endpoint: server,
+        kubernetes_version: kijabi_agent::KUBELET_VERSION.into(),
+        networking: Networking {
+            dns_domain: cluster.service_dns_domain.clone(),
+            pod_subnet: cluster.pod_network_cidr.clone(),
+            service_subnet: cluster.service_cidr.clone(),
+        },
+        controller_manager: Component {
+            extra_args: grace_period.into_iter().collect(),
+            ..Component::default()
+        },
+        api_server: Component {
+            cert_sans: endpoint.map(|it| host_of(it).to_owned()).into_iter().collect(),
+            extra_args: cluster
+                .service_account_issuers
+                .iter()
+                .map(|issuer| Argument { name: ISSUER.into(), value: issuer.clone() })
+                .collect(),
+        },
+    }
 }
 
 /// How a kubelet of this cluster is set up: what `kubeadm init` writes.
@@ -210,7 +225,11 @@ pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     let text = text.context("kubeadm-config has no ClusterConfiguration")?;
     let configuration: ClusterConfiguration =
         serde_saphyr::from_str(&text).context("in kubeadm-config")?;
+    // Without --control-plane-endpoint the field has the first machine's address, which is not shared.
+    let shared = configuration.api_server.cert_sans;
+    let endpoint = Some(configuration.control_plane_endpoint);
     Ok(Cluster {
+        control_plane_endpoint: endpoint.filter(|it| shared.iter().any(|name| name == host_of(it))),
         pod_network_cidr: configuration.networking.pod_subnet,
         service_cidr: configuration.networking.service_subnet,
         service_dns_domain: configuration.networking.dns_domain,
@@ -304,6 +323,7 @@ mod tests {
             service_dns_domain: "example.org".into(),
             node_monitor_grace_period: None,
             service_account_issuers: Vec::new(),
+            control_plane_endpoint: None,
         };
         let told = kubelet(&cluster).unwrap();
         assert_eq!(

@@ -5,10 +5,12 @@
 //! the data folder and start `run`, which does the work and comes back after a reboot.
 
 pub(crate) mod addons;
+pub(crate) mod address;
 pub(crate) mod bootstrap_token;
 pub(crate) mod certs;
 pub(crate) mod csr;
 pub(crate) mod discovery;
+pub(crate) mod doctor;
 pub(crate) mod encryption;
 pub(crate) mod expiry;
 pub(crate) mod identity;
@@ -17,32 +19,40 @@ pub(crate) mod join;
 pub(crate) mod kubeadm;
 pub(crate) mod layout;
 pub(crate) mod lock;
+pub(crate) mod node_flags;
 pub(crate) mod pem;
 pub(crate) mod preflight;
 mod preflight_network;
+pub(crate) mod recover;
+pub(crate) mod remove;
 pub(crate) mod reset;
 pub(crate) mod sealed;
 pub(crate) mod service;
 pub(crate) mod settings;
 pub(crate) mod skew;
+pub(crate) mod status;
+pub(crate) mod store_args;
 pub(crate) mod token;
 
-use std::net::SocketAddr;
-
 use anyhow::Context as _;
+use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use kube::config::AuthInfo;
 
 pub(crate) use certs::certs;
+pub(crate) use doctor::doctor;
 pub(crate) use init::init;
 pub(crate) use join::join;
+pub(crate) use recover::recover;
+pub(crate) use remove::remove;
 pub(crate) use reset::reset;
+pub(crate) use status::status;
 pub(crate) use token::token;
 
 /// A client of the API server at `server`. Without an authority it believes whoever answers: what
 /// it reads has to be verified by other means.
 pub(crate) fn api_client(
-    server: SocketAddr,
+    server: impl std::fmt::Display,
     ca_pem: Option<&str>,
     auth: AuthInfo,
 ) -> anyhow::Result<Client> {
@@ -55,6 +65,17 @@ pub(crate) fn api_client(
     config.auth_info = auth;
     config.connect_timeout = Some(std::time::Duration::from_secs(5));
     Client::try_from(config).context("a client of the API server cannot be made")
+}
+
+/// Runs a command until it ends or a signal arrives. Running it again completes it.
+pub(crate) async fn interruptible(
+    signal: Shutdown,
+    command: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        ended = command => ended,
+        () = signal.wait() => anyhow::bail!("interrupted; run the same command again to continue"),
+    }
 }
 
 /// Asks a question on the terminal; an error unless the answer is yes.

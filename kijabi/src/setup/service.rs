@@ -33,16 +33,34 @@ pub(crate) fn log(data: &Path) -> PathBuf {
     data.join("kijabi.log")
 }
 
-/// Stops the unit for good, if it is this data folder's.
-pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
-    let local = Path::new(LOCAL).join(UNIT);
-    let units = [&local, &Path::new(PACKAGED).join(UNIT)].map(std::fs::read_to_string);
+/// Stops the machine until [`resume`] or a reboot. Its pods keep running.
+pub(crate) async fn stop(data: &Path) -> anyhow::Result<()> {
+    if has_unit(data) {
+        systemctl(&["stop", UNIT])?;
+    }
+    crate::run::down::stop_running(data).await
+}
+
+/// Starts a stopped machine the way it was set up.
+pub(crate) fn resume(data: &Path) -> anyhow::Result<()> {
+    if has_unit(data) { systemctl(&["start", UNIT]) } else { start_detached(data) }
+}
+
+/// Whether systemd's unit runs the machine of this data directory.
+fn has_unit(data: &Path) -> bool {
+    let units = [LOCAL, PACKAGED].map(|place| std::fs::read_to_string(Path::new(place).join(UNIT)));
     // The first one is the one that systemd knows.
     let known = units.into_iter().find_map(Result::ok);
     let own = format!("--data-dir {}", data.display());
-    if !has_systemd() || !known.is_some_and(|unit| command(&unit).ends_with(&own)) {
+    has_systemd() && known.is_some_and(|unit| command(&unit).ends_with(&own))
+}
+
+/// Stops the unit for good, if it is this data folder's.
+pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
+    if !has_unit(data) {
         return Ok(());
     }
+    let local = Path::new(LOCAL).join(UNIT);
     systemctl(&["disable", "--now", UNIT])?;
     remove(&local).with_context(|| format!("cannot remove {}", local.display()))?;
     systemctl(&["daemon-reload"])

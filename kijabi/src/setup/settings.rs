@@ -3,10 +3,12 @@
 //! Owns: the file `machine.yaml`, which `kijabi init` and `kijabi join` write and `kijabi run`
 //! reads. People may edit it; unknown keys are an error, because a misspelled one would be ignored.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
+use k8s_openapi::api::core::v1::Taint;
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +30,15 @@ pub(crate) struct Settings {
     pub(crate) node_name: String,
     /// The machine's address for the others.
     pub(crate) node_ip: IpAddr,
+    /// Whether a worker moves to a new address when it loses that one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follow_node_ip: bool,
+    /// Labels that the node gives itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) node_labels: BTreeMap<String, String>,
+    /// Taints that the Node is registered with, as `key=value:effect`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) node_taints: Vec<String>,
     /// Port of the node agent's server.
     pub(crate) kubelet_port: u16,
     /// Port on loopback that leads to whichever API server is ready.
@@ -74,6 +85,9 @@ pub(crate) struct Cluster {
     /// Issuers of service-account tokens, if they are not the usual ones; the first one issues them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) service_account_issuers: Vec<String>,
+    /// `HOST:PORT` of a load balancer or DNS name for all API servers, which `admin.conf` names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) control_plane_endpoint: Option<String>,
 }
 
 /// A machine's part of the control plane.
@@ -88,6 +102,9 @@ pub(crate) struct ControlPlane {
     /// More flags of this API server, such as `--audit-log-path=/var/log/audit.log`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) apiserver_args: Vec<String>,
+    /// More flags of this store member, such as `--quota-backend-bytes=8589934592`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) store_args: Vec<String>,
     /// Port of the store for clients with a certificate.
     pub(crate) store_client_port: u16,
     /// Port of the store for its other members.
@@ -131,6 +148,9 @@ impl Settings {
             version: VERSION,
             node_name,
             node_ip,
+            follow_node_ip: false,
+            node_labels: BTreeMap::new(),
+            node_taints: Vec::new(),
             kubelet_port: 10250,
             local_api_port: LOCAL_API_PORT,
             container_runtime_endpoint: None,
@@ -157,6 +177,55 @@ impl Settings {
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };
         Self::parse(&text).with_context(|| format!("in {}", path.display())).map(Some)
+    }
+
+    /// The resolved data directory and the settings of a machine that must be part of a cluster.
+    pub(crate) fn of_machine(data: &Path) -> anyhow::Result<(PathBuf, Self)> {
+        let settings = Self::load(data)?.with_context(|| {
+            format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
+        })?;
+        Ok((data.canonicalize().context("cannot read the data directory")?, settings))
+    }
+
+    /// The machine's part of the control plane; an error on a worker.
+    pub(crate) fn plane(&self) -> anyhow::Result<&ControlPlane> {
+        self.control_plane.as_ref().context("run this on a control plane machine")
+    }
+
+    /// The taints that the Node is registered with.
+    pub(crate) fn taints(&self) -> anyhow::Result<Vec<Taint>> {
+        let parse = |text: &String| {
+            super::node_flags::taint(text).map_err(|why| anyhow!("node taint {text:?}: {why}"))
+        };
+        self.node_taints.iter().map(parse).collect()
+    }
+
+    /// The additional names in the API server's certificate.
+    pub(crate) fn api_names(&self) -> Vec<String> {
+        let own = self.control_plane.iter().flat_map(|plane| plane.cert_extra_sans.clone());
+        let shared = self.cluster.control_plane_endpoint.as_deref().map(super::node_flags::host_of);
+        own.chain(shared.map(str::to_owned)).collect()
+    }
+
+    /// The administrator's kubeconfig, for the control plane endpoint if there is one.
+    pub(crate) fn admin_kubeconfig(&self, pki: &kijabi_pki::Pki) -> anyhow::Result<String> {
+        Ok(match &self.cluster.control_plane_endpoint {
+            Some(endpoint) => pki.admin_kubeconfig_via(endpoint)?,
+            None => pki.admin_kubeconfig()?,
+        })
+    }
+
+    /// Prints what `--dry-run` would have written, without credentials.
+    pub(crate) fn print_plan(mut self, data: &Path) -> anyhow::Result<()> {
+        if let Some(schedule) = self.control_plane.as_mut().and_then(|it| it.backup.as_mut()) {
+            schedule.s3.values_mut().for_each(|value| "hidden".clone_into(value));
+        }
+        let (path, text) = (Self::path(data), serde_saphyr::to_string(&self)?);
+        super::say(format_args!(
+            "[dry-run] nothing was changed; {} would be:\n{text}",
+            path.display()
+        ));
+        Ok(())
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
@@ -187,6 +256,7 @@ mod tests {
             service_dns_domain: "cluster.local".into(),
             node_monitor_grace_period: None,
             service_account_issuers: Vec::new(),
+            control_plane_endpoint: None,
         };
         Settings::new("m1".into(), IpAddr::from([192, 0, 2, 1]), cluster)
     }
@@ -202,6 +272,7 @@ mod tests {
             bind_port: 6443,
             cert_extra_sans: vec!["api.example.org".into()],
             apiserver_args: vec!["--audit-log-path=-".into()],
+            store_args: vec!["--quota-backend-bytes=1".into()],
             store_client_port: 2379,
             store_peer_port: 2380,
             store_joins: "m1=https://192.0.2.1:2380".into(),
@@ -215,6 +286,18 @@ mod tests {
         });
         written.save(folder.path()).unwrap();
         assert_eq!(Settings::load(folder.path()).unwrap(), Some(written));
+    }
+
+    #[test]
+    fn a_file_of_the_first_release_opens_and_is_written_the_same() {
+        let text = "version: 1\nnode-name: m1\nnode-ip: 192.0.2.1\nkubelet-port: 10250\n\
+                    local-api-port: 6444\ncluster:\n  pod-network-cidr: 172.16.0.0/16\n  \
+                    service-cidr: 10.96.0.0/16\n  service-dns-domain: cluster.local\n\
+                    control-plane:\n  bind-port: 6443\n  store-client-port: 2379\n  \
+                    store-peer-port: 2380\n";
+        let written = serde_saphyr::to_string(&Settings::parse(text).unwrap()).unwrap();
+        let value = |text: &str| serde_saphyr::from_str::<serde_json::Value>(text).unwrap();
+        assert_eq!(value(&written), value(text));
     }
 
     #[test]

@@ -73,9 +73,22 @@ pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
 
 /// The administrator's client of the cluster that this machine belongs to.
 pub(crate) async fn client(data: &Path) -> anyhow::Result<Client> {
-    let kubeconfig = data.join(up::ADMIN_KUBECONFIG);
-    let client = component::client_of_file(&kubeconfig).await;
-    client.context("this is done on a machine of the control plane")
+    // The kubeconfig may name a load balancer that does not work yet, or any more.
+    match Settings::load(data)?.and_then(|settings| settings.control_plane) {
+        Some(plane) => client_via(data, ([127, 0, 0, 1], plane.bind_port).into()).await,
+        None => {
+            let client = component::client_of_file(&data.join(up::ADMIN_KUBECONFIG)).await;
+            client.context("run this on a control plane machine")
+        }
+    }
+}
+
+/// The administrator's client of one API server.
+pub(crate) async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Result<Client> {
+    let path = data.join(up::ADMIN_KUBECONFIG);
+    let text = std::fs::read_to_string(&path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    component::client_via(&text, Some(server)).await
 }
 
 fn join_command(data: &Path, token: &BootstrapToken) -> anyhow::Result<String> {

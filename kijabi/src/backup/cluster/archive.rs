@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 1 << 18;
 pub(crate) struct Description {
     version: u32,
     /// The version of the program that made the backup.
-    kijabi: String,
+    pub(crate) kijabi: String,
     /// When, in UTC.
     pub(crate) time: String,
     /// The machine that made it.
@@ -45,8 +45,8 @@ pub(crate) struct Description {
 
 /// All of a backup but the snapshot.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Contents {
-    pub(super) description: Description,
+pub(crate) struct Contents {
+    pub(crate) description: Description,
     /// Other files by name.
     pub(super) files: BTreeMap<String, Vec<u8>>,
 }
@@ -163,6 +163,22 @@ pub(crate) fn describe(path: &Path) -> anyhow::Result<Description> {
 
 /// Reads and checks the whole backup; the store's snapshot goes to the new file `snapshot`.
 pub(super) fn unpack(path: &Path, snapshot: &Path) -> anyhow::Result<Contents> {
+    read(path, Some(snapshot))
+}
+
+/// Reads and checks the whole backup without writing anything.
+pub(crate) fn verify(path: &Path) -> anyhow::Result<Contents> {
+    read(path, None)
+}
+
+/// Whether a file begins as a cluster backup does.
+pub(crate) fn is_backup(path: &Path) -> bool {
+    let mut head = [0; DESCRIPTION.len()];
+    File::open(path).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+        && head == DESCRIPTION.as_bytes()
+}
+
+fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
     let description = describe(path)?;
     let mut archive = open(path)?;
     let (mut files, mut found) = (BTreeMap::new(), String::new());
@@ -170,10 +186,12 @@ pub(super) fn unpack(path: &Path, snapshot: &Path) -> anyhow::Result<Contents> {
         let mut entry = entry.with_context(|| cut_short(path))?;
         let (name, bytes) = (name_of(&entry), entry.size());
         let mut from = Summed::new(&mut entry);
-        if name == SNAPSHOT {
+        if let Some(snapshot) = snapshot.filter(|_| name == SNAPSHOT) {
             let made = File::options().write(true).create_new(true).mode(0o600).open(snapshot);
             let mut to = made.with_context(|| format!("cannot make {}", snapshot.display()))?;
             io::copy(&mut from, &mut to).context("the store's snapshot cannot be unpacked")?;
+        } else if name == SNAPSHOT {
+            io::copy(&mut from, &mut io::sink()).with_context(|| cut_short(path))?;
         } else {
             ensure!(bytes <= TEXT_BYTES_MAX, "{name} in {} is too large", path.display());
             let mut text = Vec::new();
@@ -256,6 +274,7 @@ mod tests {
             service_dns_domain: "cluster.local".into(),
             node_monitor_grace_period: Some("20s".into()),
             service_account_issuers: vec!["https://issuer".into()],
+            control_plane_endpoint: None,
         };
         Contents {
             description: Description::new("m1", cluster, vec!["api.example.org".into()]),

@@ -6,14 +6,17 @@
 
 mod archive;
 mod bucket;
+mod last;
 mod location;
 mod schedule;
+mod staging;
 mod transport;
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -22,23 +25,22 @@ use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, 
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
-use crate::backup::flags::BUMP;
 use crate::cli::machine as flags;
 use crate::member::Access;
 use crate::member::client::Client as StoreClient;
 use crate::run::up;
 use crate::setup::settings::Settings;
 use crate::setup::{lock, say, sealed};
-pub(crate) use archive::describe;
-use archive::{Contents, Description};
+use archive::Contents;
+pub(crate) use archive::{Description, describe, is_backup, verify};
 use bucket::Bucket;
 pub(crate) use bucket::{Variables, variables};
+pub(crate) use last::LastBackup;
 pub(crate) use location::Location;
 use location::SCHEME;
 pub(crate) use schedule::{Keeper, every};
+pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 
-/// Where a cluster is brought back before it gets its place.
-const STAGING: &str = "restore.new";
 const CONNECT_SECONDS: u64 = 10;
 /// What is on its way to or from a bucket.
 const UPLOAD: &str = "backup.upload";
@@ -92,6 +94,7 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
         let _ = tokio::fs::remove_file(&file).await;
         sent.with_context(|| format!("cannot write {to}"))?;
     }
+    LastBackup::note(data, to);
     Ok(status)
 }
 
@@ -108,7 +111,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     // Answered only by a member that knows all that was acknowledged: one that is cut off from the
     // others would save an old state.
     let members = async { StoreClient::connect(&access).await?.list().await };
-    members.await.context("this machine's store is not up to date")?;
+    members.await.context("this machine's store is not up to date; see `kijabi status`")?;
     let snapshot = data.join("backup.snapshot");
     let endpoint = Endpoint {
         url: up::store_socket(data),
@@ -169,33 +172,54 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
 /// Makes the keys and the store of the backup `from` those of the machine with this data folder.
 /// [`put_in_place`] finishes it, once the settings are kept.
 pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    staged(data, |staging| restore_in(staging, from, data, settings))
+    let pki = data.join(up::PKI_FOLDER);
+    staged(data, |staging| sealed::write_files(&pki, &restore_in(staging, from, settings)?))
 }
 
-/// Runs `make` with an empty folder for the store of the machine with this data folder.
-pub(crate) fn staged(
-    data: &Path,
-    make: impl FnOnce(&Path) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let store = data.join(up::STORE_FOLDER);
-    ensure!(
-        !store.exists(),
-        "{} has the data of another cluster: `kijabi reset` removes it",
-        store.display()
-    );
-    let staging = data.join(STAGING);
-    // What an earlier run has left that was cut off.
-    let _ = std::fs::remove_dir_all(&staging);
-    std::fs::create_dir(&staging).with_context(|| format!("cannot make {}", staging.display()))?;
-    let made = make(&staging);
-    if made.is_err() {
-        // It is removed by the next run, too.
-        let _ = std::fs::remove_dir_all(&staging);
-    }
-    made
+/// Verifies that a backup is whole and of this machine's cluster, and returns when it was made.
+pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
+    let contents = verify(backup)?;
+    let key = contents.files.get("pki/ca.key").context("the backup has no CA")?;
+    sealed::check_free(&data.join(up::PKI_FOLDER), "ca.key", key).ok().context(
+        "this is a backup of another cluster: `kijabi reset`, then `kijabi init --from-backup`",
+    )?;
+    Ok(contents.description.time)
 }
 
-fn restore_in(staging: &Path, from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
+/// Builds a store from a backup of this machine's cluster, and restores the keys that are lost.
+/// [`replace_store`] finishes it.
+pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    let pki = data.join(up::PKI_FOLDER);
+    staging::beside(data, |staging| {
+        let mut files = restore_in(staging, from, settings)?;
+        for (name, text) in &mut files {
+            // It may be newer, such as an encryption configuration with one more key.
+            if let Some(found) = std::fs::read(pki.join(name)).ok().filter(|it| !it.is_empty()) {
+                *text = found;
+            }
+        }
+        sealed::write_files(&pki, &files)
+    })
+}
+
+/// Builds a store from the one that runs on this machine. [`replace_store`] finishes it.
+pub(crate) async fn copy_store(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    let (snapshot, status) = save_store(data).await?;
+    let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
+    let made =
+        staging::beside(data, |it| make_store(it, &import.open()?, settings, true).map(drop));
+    let _ = std::fs::remove_file(snapshot);
+    made?;
+    say(format_args!("[recover] kept {} keys at revision {}", status.total_key, status.revision));
+    Ok(())
+}
+
+/// Builds the backup's store in `staging`, and returns its keys by their names in the PKI directory.
+fn restore_in(
+    staging: &Path,
+    from: &Path,
+    settings: &Settings,
+) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let snapshot = staging.join("snapshot");
     let contents = archive::unpack(from, &snapshot)?;
     let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
@@ -204,13 +228,12 @@ fn restore_in(staging: &Path, from: &Path, data: &Path, settings: &Settings) -> 
     std::fs::remove_file(&snapshot).context("the unpacked snapshot cannot be removed")?;
     let files = contents.files.into_iter();
     let files = files.filter_map(|(name, bytes)| Some((name.strip_prefix("pki/")?.into(), bytes)));
-    sealed::write_files(&data.join(up::PKI_FOLDER), &files.collect())?;
     let Description { node_name, time, .. } = contents.description;
     say(format_args!(
         "[restore] {} revisions of keys are here, as {node_name} saved them at {time}",
         made.rows
     ));
-    Ok(())
+    Ok(files.collect())
 }
 
 /// Makes the only member of a new store, with the data of `source`. If the old one may have gone on,
@@ -231,33 +254,10 @@ pub(crate) fn make_store(
         initial_advertise_peer_urls: peer_url,
         data_dir: staging.join(up::STORE_FOLDER),
         wal_dir: None,
-        bump_revision: if raise { BUMP } else { 0 },
+        bump_revision: if raise { super::bump_by_clock(source.path())? } else { 0 },
         mark_compacted: raise,
     };
     Ok(member.make(source)?)
-}
-
-/// An error if an earlier run was cut off while it brought another cluster here.
-pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
-    ensure!(
-        !data.join(STAGING).exists(),
-        "an earlier run was cut off while it brought a cluster here: run that again, or `kijabi reset`"
-    );
-    Ok(())
-}
-
-/// Gives a restored store its place, unless that was done.
-pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
-    let staging = data.join(STAGING);
-    if !staging.exists() {
-        return Ok(());
-    }
-    let (made, place) = (staging.join(up::STORE_FOLDER), data.join(up::STORE_FOLDER));
-    if made.exists() {
-        std::fs::rename(&made, &place)
-            .with_context(|| format!("cannot make {}", place.display()))?;
-    }
-    std::fs::remove_dir(&staging).with_context(|| format!("cannot remove {}", staging.display()))
 }
 
 /// Deletes what the backup of this time knew of the control plane's machines, all but `own`: their

@@ -160,7 +160,7 @@ impl Keeper {
     }
 
     /// Times and names of the backups that are there, the oldest first.
-    async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
+    pub(super) async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
         let names = self.folder.list(&self.s3).await?.into_iter();
         let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
         found.sort_unstable();

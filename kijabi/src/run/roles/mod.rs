@@ -34,15 +34,25 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::ContainerImage(args) => return container_image::write(&args),
         Command::Envtest(args) => return testing::assets::write(&args),
         Command::TestCluster(args) => return testing::cluster::main(args, &cli.log),
+        // It runs a store member for a moment, whose log would bury what it prints.
+        Command::Recover(_) if cli.log == "info" => logging::start("error")?,
         _ => logging::start(&cli.log)?,
     }
     match cli.command {
         Command::Up(args) => component::run(|shutdown| up::up(*args, shutdown)),
         Command::Down(args) => component::run(|_| down::down(args)),
-        Command::Init(args) => component::run(|_| setup::init(*args)),
-        Command::Join(args) => component::run(|_| setup::join(*args)),
+        Command::Init(args) => {
+            component::run(|stop| setup::interruptible(stop, setup::init(*args)))
+        }
+        Command::Join(args) => {
+            component::run(|stop| setup::interruptible(stop, setup::join(*args)))
+        }
         Command::Run(args) => component::run(|shutdown| super::machine::run(args, shutdown)),
         Command::Reset(args) => component::run(|_| setup::reset(args)),
+        Command::Status(args) => component::run(|_| setup::status(args)),
+        Command::Doctor(args) => component::run(|_| setup::doctor(args)),
+        Command::Recover(args) => component::run(|_| setup::recover(args)),
+        Command::Remove(args) => component::run(|_| setup::remove(args)),
         Command::Token(args) => component::run(|_| setup::token(args)),
         Command::Certs(args) => component::run(|_| setup::certs(args)),
         Command::Apiserver(args) => component::run(|shutdown| apiserver::run(*args, shutdown)),

@@ -1,0 +1,46 @@
+//! The last backup that a machine knows of.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Keeper, Location};
+use crate::setup::settings::Settings;
+
+const FILE: &str = "backup.last";
+/// How long the listing of a bucket may take.
+const LIST_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LastBackup {
+    /// In UTC, so that later times sort later.
+    pub(crate) time: String,
+    pub(crate) location: String,
+}
+
+impl LastBackup {
+    /// Notes a backup that this machine has just made.
+    pub(super) fn note(data: &Path, to: &Location) {
+        let time = kijabi_client::time::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        let location = to.clone().absolute().unwrap_or_else(|_| to.clone()).to_string();
+        let text = serde_json::to_vec(&Self { time, location }).expect("both are texts");
+        if let Err(error) = kijabi_pki::write_private(&data.join(FILE), &text) {
+            tracing::warn!(%error, "cannot note the time of the backup");
+        }
+    }
+
+    /// The newest of this machine's own and of those where its schedule writes.
+    pub(crate) async fn find(data: &Path, settings: Option<&Settings>) -> Option<Self> {
+        let own = std::fs::read(data.join(FILE)).ok();
+        let own: Option<Self> = own.and_then(|text| serde_json::from_slice(&text).ok());
+        let scheduled = async {
+            let schedule = settings?.control_plane.as_ref()?.backup.as_ref()?;
+            let keeper = Keeper::new(schedule, data, "").ok()?;
+            let (time, name) =
+                tokio::time::timeout(LIST_MAX, keeper.found()).await.ok()?.ok()?.pop()?;
+            Some(Self { time: time.to_string(), location: schedule.folder.join(&name).to_string() })
+        };
+        own.into_iter().chain(scheduled.await).max_by(|a, b| a.time.cmp(&b.time))
+    }
+}

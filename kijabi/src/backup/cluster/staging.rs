@@ -1,0 +1,85 @@
+//! Where a restored store is built, and how it takes its place.
+//!
+//! It is built inside the store's directory, which may be a disk of its own.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+
+use crate::run::up;
+
+const MEMBER: &str = "member";
+/// The store that the last recovery has replaced.
+const REPLACED: &str = "member.replaced";
+
+fn staging(data: &Path) -> PathBuf {
+    data.join(up::STORE_FOLDER).join("restore.new")
+}
+
+/// Runs `make` with an empty directory for the store of a machine that has none.
+pub(crate) fn staged(
+    data: &Path,
+    make: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let store = data.join(up::STORE_FOLDER);
+    ensure!(
+        !store.join(MEMBER).exists(),
+        "{} has the data of another cluster: `kijabi reset` removes it",
+        store.display()
+    );
+    beside(data, make)
+}
+
+/// The same beside a store that may exist.
+pub(super) fn beside(
+    data: &Path,
+    make: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let staging = staging(data);
+    // What an interrupted run has left.
+    let _ = std::fs::remove_dir_all(&staging);
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&staging);
+    created.with_context(|| format!("cannot make {}", staging.display()))?;
+    let made = make(&staging);
+    if made.is_err() {
+        // The next run removes it, too.
+        let _ = std::fs::remove_dir_all(&staging);
+        let _ = std::fs::remove_dir(data.join(up::STORE_FOLDER));
+    }
+    made
+}
+
+/// An error if an earlier run was cut off while it brought another cluster here.
+pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !staging(data).exists(),
+        "an earlier run was cut off while it brought a cluster here: run that again, or `kijabi reset`"
+    );
+    Ok(())
+}
+
+/// Moves a restored store to its place, if there is one and the place is free.
+pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
+    let (staging, store) = (staging(data), data.join(up::STORE_FOLDER));
+    let (made, place) = (staging.join(up::STORE_FOLDER).join(MEMBER), store.join(MEMBER));
+    if made.exists() && !place.exists() {
+        let moved = std::fs::rename(&made, &place);
+        let moved = moved.and_then(|()| std::fs::File::open(&store)?.sync_all());
+        moved.with_context(|| format!("cannot make {}", place.display()))?;
+        let _ = std::fs::remove_dir_all(&staging);
+    }
+    Ok(())
+}
+
+/// Sets the stopped store aside and moves the restored one to its place.
+pub(crate) fn replace_store(data: &Path) -> anyhow::Result<()> {
+    let store = data.join(up::STORE_FOLDER);
+    let (place, aside) = (store.join(MEMBER), store.join(REPLACED));
+    if place.exists() {
+        let _ = std::fs::remove_dir_all(&aside);
+        std::fs::rename(&place, &aside)
+            .with_context(|| format!("cannot make {}", aside.display()))?;
+    }
+    put_in_place(data)
+}

@@ -1,0 +1,202 @@
+//! `kijabi status`: this machine and its cluster on one screen.
+//!
+//! Every question has a time limit and may go unanswered, so it also works without a quorum.
+
+mod print;
+mod problems;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::ListParams;
+use kube::config::AuthInfo;
+use kube::{Api, Client, ResourceExt as _};
+use serde::Serialize;
+
+use super::identity::NodeIdentity;
+use super::settings::Settings;
+use super::{address, api_client, expiry, init, layout, say, token};
+use crate::backup::cluster::LastBackup;
+use crate::cli::machine as flags;
+use crate::member::survey::Survey;
+use crate::run::servers::Servers;
+use crate::run::{down, up};
+
+/// How long an API server may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// All that is shown; `-o json` prints it as it is.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    healthy: bool,
+    machine: Machine,
+    /// `None` on a worker.
+    store: Option<Survey>,
+    api_servers: Vec<ApiServer>,
+    /// All nodes, or on a worker its own; `None` if no API server can tell.
+    nodes: Option<Vec<NodeState>>,
+    /// The one that ends first.
+    certificate: Option<Certificate>,
+    last_backup: Option<LastBackup>,
+    /// Each with its remedy.
+    problems: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Machine {
+    /// `None` for `kijabi up`.
+    name: Option<String>,
+    address: Option<IpAddr>,
+    role: &'static str,
+    version: &'static str,
+    /// `None` if it does not run.
+    pid: Option<i32>,
+}
+
+#[derive(Debug, Serialize)]
+struct ApiServer {
+    address: SocketAddr,
+    ready: bool,
+    /// `None` if it does not answer.
+    version: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeState {
+    name: String,
+    ready: bool,
+    version: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Certificate {
+    file: String,
+    expires: String,
+}
+
+/// Runs the command. An unhealthy cluster is an error, for the exit code.
+pub(crate) async fn status(args: flags::Status) -> anyhow::Result<()> {
+    let report = Report::take(&args.data.data_dir).await?;
+    match args.output {
+        flags::Output::Text => say(format_args!("{}", print::text(&report))),
+        flags::Output::Json => say(format_args!("{}", serde_json::to_string_pretty(&report)?)),
+    }
+    ensure!(report.healthy, "not healthy");
+    Ok(())
+}
+
+/// What `kijabi status` finds wrong.
+pub(super) async fn problems(data: &Path) -> anyhow::Result<Vec<String>> {
+    Ok(Report::take(data).await?.problems)
+}
+
+impl Report {
+    async fn take(data: &Path) -> anyhow::Result<Self> {
+        let settings = Settings::load(data)?;
+        let is_up = layout::is_kijabis(data) && data.join(up::ADMIN_KUBECONFIG).exists();
+        ensure!(
+            settings.is_some() || is_up,
+            "{} is not initialized: run `kijabi init` or `kijabi join`",
+            data.display()
+        );
+        let data = &data.canonicalize().context("cannot read the data directory")?;
+        let settings = settings.as_ref();
+        let is_worker = settings.is_some_and(|it| it.control_plane.is_none());
+        let store =
+            async { if is_worker { None } else { Some(Survey::take(data, settings).await) } };
+        let api = async {
+            let servers = api_servers(data, settings).await;
+            (nodes(data, settings, &servers).await, servers)
+        };
+        let (store, (nodes, api_servers), last_backup) =
+            tokio::join!(store, api, LastBackup::find(data, settings));
+        let certificates = expiry::all(data);
+        let first = certificates.iter().min_by_key(|certificate| certificate.not_after);
+        let mut report = Self {
+            healthy: false,
+            machine: Machine {
+                name: settings.map(|it| it.node_name.clone()),
+                address: settings.map(|it| it.node_ip),
+                role: if is_worker { "worker" } else { "control-plane" },
+                version: env!("CARGO_PKG_VERSION"),
+                pid: down::running(data).map(|pid| pid.as_raw_nonzero().get()),
+            },
+            store,
+            api_servers,
+            nodes,
+            certificate: first.map(|it| Certificate {
+                file: it.path.strip_prefix(data).unwrap_or(&it.path).display().to_string(),
+                expires: Timestamp::from_second(it.not_after as i64)
+                    .unwrap_or_default()
+                    .to_string(),
+            }),
+            last_backup,
+            problems: Vec::new(),
+        };
+        let mut found: Vec<String> = Vec::new();
+        found.extend(settings.and_then(|it| address::check(it).err()).map(|it| it.to_string()));
+        let keys = layout::check_keys(data, settings.is_some());
+        found.extend(keys.err().filter(|_| !is_worker).map(|it| it.to_string()));
+        found.extend(problems::find(&report, settings));
+        found.extend(problems::of_certificates(&certificates));
+        (report.healthy, report.problems) = (found.is_empty(), found);
+        Ok(report)
+    }
+}
+
+async fn api_servers(data: &Path, settings: Option<&Settings>) -> Vec<ApiServer> {
+    let Some(settings) = settings else { return Vec::new() };
+    let plane = settings.control_plane.as_ref();
+    let own = plane.map(|plane| SocketAddr::new(settings.node_ip, plane.bind_port));
+    let mut known = Servers::new(data, own, &settings.node_name).known(&settings.api_servers);
+    known.sort_unstable();
+    let ca_pem = NodeIdentity::new(data).ca_pem().unwrap_or_default();
+    join_all(known.into_iter().map(|address| api_server(address, &ca_pem))).await
+}
+
+async fn api_server(address: SocketAddr, ca_pem: &str) -> ApiServer {
+    let Ok(client) = api_client(address, Some(ca_pem), AuthInfo::default()) else {
+        return ApiServer { address, ready: false, version: None };
+    };
+    let (ready, version) =
+        tokio::join!(soon(init::is_ready(&client)), soon(client.apiserver_version()));
+    ApiServer { address, ready: ready.is_some(), version: version.map(|it| it.git_version) }
+}
+
+async fn soon<T, E>(answer: impl Future<Output = Result<T, E>>) -> Option<T> {
+    tokio::time::timeout(ANSWER_MAX, answer).await.ok()?.ok()
+}
+
+async fn nodes(
+    data: &Path,
+    settings: Option<&Settings>,
+    servers: &[ApiServer],
+) -> Option<Vec<NodeState>> {
+    let all = async |client: Client| {
+        anyhow::Ok(Api::<Node>::all(client).list(&ListParams::default()).await?.items)
+    };
+    let ready = servers.iter().find(|server| server.ready).map(|server| server.address);
+    let found = match settings {
+        None => soon(all(token::client(data).await.ok()?)).await?,
+        Some(settings) if settings.control_plane.is_some() => {
+            soon(all(token::client_via(data, ready?).await.ok()?)).await?
+        }
+        Some(settings) => {
+            let nodes = Api::<Node>::all(NodeIdentity::new(data).client(ready?).ok()?);
+            soon(nodes.get_opt(&settings.node_name)).await?.into_iter().collect()
+        }
+    };
+    let state = |node: Node| NodeState {
+        name: node.name_any(),
+        ready: init::ready(&node).is_ok(),
+        version: node.status.and_then(|it| it.node_info).unwrap_or_default().kubelet_version,
+    };
+    Some(found.into_iter().map(state).collect())
+}
