@@ -65,11 +65,13 @@ def on(machine, script):
 
 
 @contextlib.contextmanager
-def hollow_cluster(nodes, *flags):
+def hollow_cluster(nodes, *flags, environment=None):
     """Runs `kijabi up` with simulated nodes and yields its administrator's client."""
     with tempfile.TemporaryDirectory(prefix="kj-") as directory:
         command = ["kijabi", "--log=warn", "up", f"--data-dir={directory}", f"--hollow={nodes}"]
-        process = subprocess.Popen([*command, "--secure-port=0", "--kubelet-port=0", *flags])
+        process = subprocess.Popen(
+            [*command, "--secure-port=0", "--kubelet-port=0", *flags], env=os.environ | (environment or {})
+        )
         try:
             api = eventually(lambda: Api(f"{directory}/admin.conf"))
             eventually(lambda: api.request("GET", "/readyz"))
