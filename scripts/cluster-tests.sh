@@ -58,7 +58,11 @@ run() {
     }
     pass -m 'not serial' -n "${KIJABI_JOBS:-6}" --dist loadfile "$@"
     pass -m serial "$@"
-    if [ -r "$listing" ]; then python3 -m harness.report "$KIJABI_RESULTS" "$listing" "$extent" || failed=1; fi
+    if [ -r "$listing" ]; then
+        python3 -m harness.report "$KIJABI_RESULTS" "$listing" "$extent" || failed=1
+    else
+        echo "conformance coverage is not checked: set KIJABI_CONFORMANCE to Kubernetes' conformance.yaml"
+    fi
     if grep -H -A2 'panicked at' "$folder"/*/data/kijabi.log; then failed=1; fi
     [ "$failed" -eq 0 ] && [ "$empty" -lt 2 ]
 }
