@@ -136,6 +136,21 @@ fn crates_use_only_what_they_may() {
 }
 
 #[test]
+fn shared_code_is_not_written_again() {
+    // What a copy would contain, where it may stand, and what to use instead.
+    let rules = [
+        ("\"Ki\" =>", "controlplane/model/", "kijabi_model::quantity"),
+        ("watcher::watcher(", "controlplane/client/src/watch.rs", "kijabi_client::watch"),
+        ("from_custom_kubeconfig", "controlplane/client/", "kijabi_client::direct_config"),
+    ];
+    for (name, text) in sources().iter().filter(|(name, _)| !name.starts_with("tests/")) {
+        for (mark, home, instead) in rules {
+            assert!(name.starts_with(home) || !text.contains(mark), "{name}: use {instead}");
+        }
+    }
+}
+
+#[test]
 fn every_source_file_says_what_it_owns() {
     for (name, text) in sources() {
         let first = text.lines().next().unwrap_or_default();

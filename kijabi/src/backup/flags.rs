@@ -22,7 +22,7 @@ pub(crate) enum Backup {
     Save(Save),
     /// Print hash, revision, keys and size of a snapshot, or verify a cluster backup.
     Status(Status),
-    /// Make a member of a new cluster from a snapshot.
+    /// Create a member of a new cluster from a snapshot.
     Restore(Restore),
     /// Print the hash of the keys of a snapshot, or of running members.
     Hash(Hash),
@@ -113,10 +113,10 @@ pub(crate) struct Target {
     /// URLs of the new member for the others.
     #[arg(long, default_value = "http://localhost:2380")]
     pub(crate) initial_advertise_peer_urls: String,
-    /// Folder to make it in; must be missing or empty.
+    /// Data directory to create; must be missing or empty.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Folder of its log, if not in the data folder; must be missing.
+    /// Directory of its log, if not in the data directory; must be missing.
     #[arg(long)]
     pub(crate) wal_dir: Option<PathBuf>,
     /// Take a file whose hash is missing or wrong, such as a copied database.
@@ -157,9 +157,9 @@ pub(crate) struct Hash {
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// Snapshot file, or data folder of a stopped member of etcd.
+    /// Snapshot file, or data directory of a stopped member of etcd.
     pub(crate) source: PathBuf,
-    /// Folder of that member's log, if not in its data folder.
+    /// Directory of that member's log, if not in its data directory.
     #[arg(long)]
     pub(crate) source_wal_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -178,10 +178,10 @@ pub(crate) struct Import {
 pub(crate) struct Export {
     /// File to write.
     pub(crate) file: PathBuf,
-    /// Data folder of a stopped member; without it, a running one is asked.
+    /// Data directory of a stopped member; without it, a running one is asked.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Folder of its log, if not in the data folder.
+    /// Directory of its log, if not in the data directory.
     #[arg(long, requires = "data_dir")]
     pub(crate) wal_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -52,7 +52,7 @@ pub(crate) enum Command {
     Init(Box<machine::Init>),
     /// Join this machine to a cluster, as a worker or a control plane node.
     Join(Box<machine::Join>),
-    /// Run what `init` or `join` made of this machine, until SIGTERM.
+    /// Run this machine's roles, as set up by `init` or `join`, until SIGTERM.
     Run(machine::Run),
     /// Remove this machine from its cluster and delete its state; volume data is kept.
     Reset(machine::Reset),
@@ -89,12 +89,12 @@ pub(crate) enum Command {
     Envtest(testing::assets::Envtest),
     /// Run a throwaway cluster for tests: without root, on a free port, removed when it ends.
     TestCluster(testing::cluster::TestCluster),
-    /// Make load on an etcd endpoint or a Kubernetes cluster and measure it.
+    /// Benchmark an etcd endpoint or a Kubernetes cluster.
     Bench(Box<kijabi_benches::load::Bench>),
     /// Back up a cluster; save, inspect and restore snapshots of a store.
     #[command(subcommand)]
     Backup(backup::Backup),
-    /// Make a store member from a snapshot or a stopped member of etcd.
+    /// Create a store member from a snapshot or a stopped member of etcd.
     Import(backup::Import),
     /// Write a snapshot that etcd's own tools restore.
     Export(backup::Export),
@@ -107,14 +107,14 @@ pub(crate) enum Command {
     DemoImage(DemoImage),
     /// Write this program's own container image to a file.
     ContainerImage(ContainerImage),
-    /// Print what a shell completes this command line with.
+    /// Print a shell completion script.
     Completion {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Write a manual page for each command into a folder.
+    /// Write a manual page for each command into a directory.
     ManPages {
-        /// The folder, which is made if it is not there.
+        /// The directory; created if missing.
         folder: PathBuf,
     },
 }
@@ -192,7 +192,7 @@ pub(crate) struct Up {
     /// Ports at which Ingresses are served, once there are any, or `none`.
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
-    /// CRI socket of a container runtime to use instead of an own containerd.
+    /// CRI socket of a container runtime to use instead of the agent's containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
     /// Simulated nodes to run instead of a real one.
@@ -250,22 +250,22 @@ pub(crate) struct Apiserver {
         default_value = "http://127.0.0.1:2379"
     )]
     pub(crate) etcd_servers: Vec<String>,
-    /// Folder of certificates and keys; made at the first start.
+    /// Directory of certificates and keys; created at the first start.
     #[arg(long, default_value = "pki")]
     pub(crate) cert_dir: PathBuf,
     /// Where to write the administrator's kubeconfig.
     #[arg(long)]
     pub(crate) admin_kubeconfig: Option<PathBuf>,
-    /// Issuer of service-account tokens; given again, tokens of that one are taken, too.
+    /// Issuer of service-account tokens; if repeated, the first issues and all are accepted.
     #[arg(long)]
     pub(crate) service_account_issuer: Vec<String>,
-    /// What the API server is called in tokens for it, separated by commas; the issuers if not given.
+    /// Accepted token audiences, separated by commas; the issuers if not given.
     #[arg(long, value_delimiter = ',')]
     pub(crate) api_audiences: Vec<String>,
     /// Private key that signs service-account tokens; sa.key among the certificates if not given.
     #[arg(long)]
     pub(crate) service_account_signing_key_file: Option<PathBuf>,
-    /// Public or private keys whose tokens are taken besides, one flag a file.
+    /// Public or private keys that also verify tokens; may be repeated.
     #[arg(long)]
     pub(crate) service_account_key_file: Vec<PathBuf>,
     #[command(flatten)]
@@ -276,7 +276,7 @@ pub(crate) struct Apiserver {
 
 #[derive(Args, Debug)]
 pub(crate) struct Scheduler {
-    /// How to reach the API server, and as whom; clientConnection.kubeconfig of --config if not given.
+    /// Kubeconfig for the API server; clientConnection.kubeconfig of --config if not given.
     #[arg(long, required_unless_present = "config")]
     pub(crate) kubeconfig: Option<PathBuf>,
     /// A KubeSchedulerConfiguration: profiles, plugin arguments, extenders, leader election.
@@ -288,7 +288,7 @@ pub(crate) struct Scheduler {
 
 #[derive(Args, Debug)]
 pub(crate) struct Ingress {
-    /// How to reach the API server, and as whom.
+    /// Kubeconfig for the API server.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
     /// This machine's address, which Ingresses show.
@@ -301,7 +301,7 @@ pub(crate) struct Ingress {
 
 #[derive(Args, Debug)]
 pub(crate) struct ControllerManager {
-    /// How to reach the API server, and as whom.
+    /// Kubeconfig for the API server.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
     /// Run each controller as its own service account in kube-system.
@@ -332,13 +332,13 @@ pub(crate) struct ControllerManager {
 
 #[derive(Args, Debug)]
 pub(crate) struct Agent {
-    /// How to reach the API server, and as whom.
+    /// Kubeconfig for the API server.
     #[arg(long)]
     pub(crate) kubeconfig: PathBuf,
-    /// A KubeletConfiguration file; config.yaml in the agent's folder if not given.
+    /// A KubeletConfiguration file; config.yaml in the agent's directory if not given.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// The agent's folder.
+    /// The agent's directory.
     #[arg(long, default_value = "/var/lib/kijabi/agent")]
     pub(crate) data_dir: PathBuf,
     /// This node's name; the host name if not given.
@@ -360,7 +360,7 @@ pub(crate) struct Agent {
     /// The cluster's DNS domain.
     #[arg(long, default_value = "cluster.local")]
     pub(crate) cluster_domain: String,
-    /// CRI socket of a container runtime to use instead of an own containerd.
+    /// CRI socket of a container runtime to use instead of the agent's containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
     #[command(flatten)]

@@ -113,7 +113,7 @@ enum Command {
         #[arg(value_parser = parse_id)]
         id: u64,
     },
-    /// Make a learner that has caught up a voter.
+    /// Promote a learner that has caught up to a voter.
     Promote {
         /// Its id.
         #[arg(value_parser = parse_id)]
@@ -128,8 +128,8 @@ enum Command {
         #[arg(long, value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
     },
-    /// Replace a member whose data is lost: remove it, add it anew with the same URLs as a learner,
-    /// start it on its empty folder, and make it a voter once it has caught up.
+    /// Replace a member whose data is lost: remove it, add it again with the same URLs as a learner,
+    /// start it on its empty directory, and make it a voter once it has caught up.
     Replace(replace::Replace),
 }
 
