@@ -116,3 +116,19 @@ pub(super) fn a_master_is_reset_and_joins_during_an_election(lab: &Lab) {
     let answer = lab.run("m3-k8s", &["curl", "-sk", "-H", "Authorization: Bearer secret", url]);
     assert!(String::from_utf8_lossy(&answer.stdout).contains("guest"), "{answer:?}");
 }
+
+pub(super) fn an_agent_that_cannot_start_leaves_the_store_running(lab: &Lab) {
+    let (machine, ready) = ("m2-k8s", "get --raw=/readyz");
+    let settings = format!("{}/agent/config.yaml", lab.data(machine));
+    lab.ok(&["halt", machine]);
+    fs::write(&settings, "maxPods: many\n").unwrap();
+    lab.ok(&["start", machine]);
+    let failures = || Ok(lab.logged(machine, "role failed").len().to_string());
+    until("two failed starts", failures, |count| count.parse::<u32>().unwrap() >= 2);
+    until("its API server", || lab.kubectl(machine, ready), |said| said == "ok");
+    let (pid, metrics) = (lab.pid(machine), || lab.kubectl(machine, "get --raw=/metrics"));
+    assert!(metrics().unwrap().contains("kijabi_role_up{role=\"agent\"} 0"));
+    fs::remove_file(&settings).unwrap();
+    until("its agent", metrics, |said| said.contains("kijabi_role_up{role=\"agent\"} 1"));
+    assert_eq!(lab.pid(machine), pid);
+}

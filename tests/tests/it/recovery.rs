@@ -76,6 +76,7 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
     machine_upkeep::expired_and_deleted_tokens_are_refused(&lab);
     machine_upkeep::a_worker_with_an_expired_certificate_joins_again(&lab);
     machine_upkeep::certificates_renew_themselves(&lab);
+    machine_upkeep::an_agent_that_cannot_start_leaves_the_store_running(&lab);
     machine_upkeep::a_master_is_reset_and_joins_during_an_election(&lab);
     a_lost_machine_is_replaced_by_one_command(&lab);
 
