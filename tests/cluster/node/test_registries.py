@@ -44,7 +44,7 @@ def node():
         eventually(lambda: images.push("team/app:1"))
         mirrors = {name: {"endpoint": [f"https://{PRIVATE}"]} for name in ("docker.io", "reg.example")}
         mirrors["node.example"] = {
-            "endpoint": ["http://127.0.0.1:1", OF_NODE],
+            "endpoint": ["http://127.0.0.1:1", f"https://{OF_NODE}"],
             "rewrite": {"(.*)": "team/$1"},
         }
         mirrors["far.example"] = {"endpoint": ["http://far.example"]}
