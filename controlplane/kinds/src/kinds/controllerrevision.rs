@@ -21,6 +21,8 @@ impl Strategy for ControllerRevision {
         let mut errors = Vec::new();
         if !object.has("data") {
             errors.push(FieldError::required("data", "data is mandatory"));
+        } else if !object["data"].is_object() {
+            errors.push(FieldError::required("data", "data must be a valid JSON object"));
         }
         errors.extend(check::not_negative("revision", object.get_or_null("revision")));
         errors

@@ -31,10 +31,14 @@ impl Strategy for EndpointSlice {
     }
 
     fn prepare_create(&self, object: &mut Value) {
+        drop_topology(object);
         object.child("metadata").put("generation", 1);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
+        if equality::changed(object, old, "endpoints") {
+            drop_topology(object);
+        }
         let fields = ["addressType", "endpoints", "ports"];
         let changed = fields.iter().any(|field| equality::changed(object, old, field));
         bump_generation_if(changed, object, old);
@@ -209,6 +213,13 @@ fn ports(object: &Value) -> Vec<FieldError> {
         }
     }
     errors
+}
+
+/// `deprecatedTopology` shows what was written through v1beta1. It cannot be written through v1.
+fn drop_topology(slice: &mut Value) {
+    for endpoint in slice.items_mut("endpoints") {
+        endpoint.drop_field("deprecatedTopology");
+    }
 }
 
 #[cfg(test)]

@@ -153,7 +153,7 @@ impl Strategy for Binding {
                 .iter()
                 .filter(|one| one.text("kind") == kind)
                 .map(|one| match (kind, one.text("namespace")) {
-                    ("ServiceAccount", namespace) if !namespace.is_empty() => {
+                    ("ServiceAccount", namespace) => {
                         format!("{namespace}/{}", one.text("name"))
                     }
                     _ => one.text("name").to_owned(),

@@ -118,7 +118,16 @@ fn default_request(request: &mut Value) {
 
 fn device_claim(claim: &Value, path: &str) -> Vec<FieldError> {
     let references = |owner: &Value, path: &str| {
-        each(owner, path, "requests", ITEMS_MAX, |name, path| request_reference(claim, name, path))
+        let mut errors = each(owner, path, "requests", ITEMS_MAX, |name, path| {
+            request_reference(claim, name, path)
+        });
+        let names = owner.list("requests");
+        for (at, name) in names.iter().enumerate().take(ITEMS_MAX) {
+            if names[..at].contains(name) {
+                errors.push(FieldError::duplicate(format!("{path}.requests[{at}]"), name));
+            }
+        }
+        errors
     };
     let mut errors = each_unique(claim, path, ("requests", "name"), ITEMS_MAX, request);
     errors.extend(each(claim, path, "constraints", ITEMS_MAX, |item, path| {
