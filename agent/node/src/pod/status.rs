@@ -379,7 +379,9 @@ fn conditions(
     };
     let containers_ready = unready(phase, init, apps, view);
     let ready = containers_ready.clone().or_else(|| gates(view.pod));
-    let sandbox = current_sandbox(view).is_none().then(|| (String::new(), String::new()));
+    // The sandbox of an ended pod is about to be stopped, and no status may follow this one.
+    let is_down = current_sandbox(view).is_none() || matches!(phase, "Succeeded" | "Failed");
+    let sandbox = is_down.then(|| (String::new(), String::new()));
     let mut list = vec![
         condition("PodReadyToStartContainers", sandbox),
         condition("Initialized", uninitialized(view, phase, init, apps)),

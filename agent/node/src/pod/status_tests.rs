@@ -98,6 +98,9 @@ fn phase_and_conditions_follow_the_containers() {
         assert_eq!(status.phase.as_deref(), Some(phase), "{policy} {words}");
         assert_eq!(holds(&status, "Ready"), ready, "{policy} {words}");
         assert_eq!(status.observed_generation, Some(3));
+        if matches!(phase, "Succeeded" | "Failed") {
+            assert_eq!(holds(&status, "PodReadyToStartContainers"), "False", "{policy} {words}");
+        }
     }
 }
 
