@@ -14,7 +14,10 @@ KNOWN = [
     ("volume-memory-exec", "main.state", "terminated Completed 0"),
     ("volume-memory-exec", "phase", "Succeeded"),
     ("volume-memory-exec", "*[yd]", "* PodCompleted"),
+    ("image-settings", "main.log", "/var\nuid=7 gid=8 groups=8\n1 $(FROM_IMAGE)\n"),
+    ("identity-configured-non-root", "main.log", "uid=7 gid=8 groups=8\n/\n"),
     # Other words for the same thing.
+    ("image-invalid", "*", '*image name "Not/Valid:1": invalid reference format'),
     ("*-never-[07]", "event.Killing", "Container main failed * probe"),
     ("delete-waiting", "*Ready", "False PodFailed"),
     ("volume-sub-path-outside", "*", '* subpath "s" not within volume path *'),

@@ -218,6 +218,8 @@ def words(item: Json, *keys: str) -> str:
 
 def mask(text: str, pod: Json) -> str:
     text = text.replace(NODE_IP, "NODE-IP").replace(f"{pod['metadata']['name']}_corpus", "POD")
+    # The node of `kijabi up` has a loopback address.
+    text = text.replace(f"={pod['status'].get('hostIP')}\n", "=NODE-IP\n")
     text = re.sub(r"\b(172\.16|10\.244)\.\d+\.\d+\b", "POD-IP", text)
     for pattern, replacement in MASKS:
         text = re.sub(pattern, replacement, text)
