@@ -13,6 +13,7 @@ mod joining;
 mod machine_faults;
 mod machine_figures;
 mod machine_lost;
+mod machine_recovery;
 mod machine_upgrade;
 mod machine_upkeep;
 mod machines;

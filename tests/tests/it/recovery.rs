@@ -10,7 +10,7 @@ use kijabi_tests::s3::Store;
 use kijabi_tests::{kubectl, process};
 
 use super::machines::{TOKEN, until};
-use super::{machine_upkeep, takeover};
+use super::{machine_recovery, machine_upkeep, takeover};
 
 const IMAGE: &str = "--image=localhost/echo-hname:v1 --image-pull-policy=Never";
 /// The API server of the cluster that came back.
@@ -52,7 +52,7 @@ pub(crate) fn as_machine(lab: &Lab, machine: &str, address: &str) -> String {
 }
 
 /// The container of a pod, once it runs.
-fn container(lab: &Lab, asked: &str, pod: &str) -> String {
+pub(super) fn container(lab: &Lab, asked: &str, pod: &str) -> String {
     until(
         "a running pod",
         || {
@@ -91,6 +91,9 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
     store.cut("by-hand/cut.tar");
     lab.kubectl("m-k8s", "create configmap later").unwrap();
     fs::copy(format!("{data}/admin.conf"), &old).unwrap();
+    machine_recovery::one_survivor_goes_on(&lab);
+    machine_recovery::a_backup_is_restored_in_place_twice(&lab);
+    machine_recovery::a_worker_follows_its_address(&lab);
     for lost in ["m-k8s", "m2-k8s", "m3-k8s", "w2-k8s"] {
         lose(&lab, lost);
     }
@@ -117,6 +120,7 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
         || Ok(store.keys().join(" ")),
         |keys| keys.contains("by-itself/cluster-") && keys.ends_with("Z.tar"),
     );
+    machine_recovery::a_machine_joins_by_the_endpoint_and_renews_its_certificates(&lab);
     // There are machines that belong to no cluster any more.
     takeover::a_cluster_of_kubeadm_goes_on(&lab, &PathBuf::from(beside(&lab, "old")));
     takeover::a_cluster_of_k3s_goes_on(&lab, &PathBuf::from(beside(&lab, "k3s")));
@@ -138,7 +142,9 @@ fn secrets_are_encrypted_with_one_key(lab: &Lab) {
 fn a_cluster_comes_back(lab: &Lab, store: &Store) {
     let machine = as_machine(lab, "w2-k8s", "192.168.1.102");
     let init = |backup: &str| {
-        let from = format!("init --from-backup s3://kijabi/by-hand/{backup}");
+        let from = format!(
+            "init --control-plane-endpoint w2-k8s --from-backup s3://kijabi/by-hand/{backup}"
+        );
         with_store(
             lab,
             "w2-k8s",
