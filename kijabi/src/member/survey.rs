@@ -14,7 +14,7 @@ use crate::run::servers::Servers;
 use crate::setup::settings::Settings;
 
 /// How long a member may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// The store's members.
 #[derive(Debug, Default, Serialize)]

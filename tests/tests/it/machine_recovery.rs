@@ -32,7 +32,8 @@ fn until_healthy(lab: &Lab, machine: &str) -> String {
 }
 
 fn revision(lab: &Lab) -> u64 {
-    status(lab, FIRST)["store"]["members"][0]["status"]["revision"].as_u64().unwrap()
+    let shown = || Ok(status(lab, FIRST)["store"]["members"][0]["status"]["revision"].to_string());
+    until("the store's revision", shown, |shown| shown != "null").parse().unwrap()
 }
 
 /// A worker that has missed a change of the store would never start it.

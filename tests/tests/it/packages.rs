@@ -122,7 +122,8 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     let mut tar = Command::new("sh");
     tar.args(["-c", list, "sh"]).arg(image).current_dir(folder.path());
     let files = process::succeed(&mut tar);
-    for wanted in ["usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC"] {
+    for wanted in ["usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC"]
+    {
         assert!(files.lines().any(|file| file == wanted), "{wanted}");
     }
 }

@@ -28,7 +28,7 @@ use crate::run::servers::Servers;
 use crate::run::{down, up};
 
 /// How long an API server may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// All that is shown; `-o json` prints it as it is.
 #[derive(Debug, Default, Serialize)]
