@@ -175,9 +175,7 @@ fn container(
             // An init container that did its work counts as ready.
             status.ready = latest.exit_code == 0 && is_plain_init;
             // Only what will be started again waits; any other end is the last word.
-            let restarts = !context.stopping
-                && (view.local.to_restart.contains(&latest.id)
-                    || runs_again(view.pod, wanted, latest.exit_code));
+            let restarts = !context.stopping && is_followed(view, wanted, latest);
             match context.waiting.get(&wanted.name).filter(|_| restarts) {
                 Some(why) => {
                     status.last_state = Some(state);
@@ -191,6 +189,11 @@ fn container(
         }
     }
     status
+}
+
+/// Whether another run follows one that has ended.
+fn is_followed(view: View<'_>, wanted: &Wanted, run: &Container) -> bool {
+    view.local.to_restart.contains(&run.id) || runs_again(view.pod, wanted, run.exit_code)
 }
 
 /// The last known status of a container the runtime no longer knows.
