@@ -76,6 +76,11 @@ pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
     let _ = std::fs::remove_dir(data.join(VOLUMES));
     let _ = std::fs::remove_dir(data.join("agent/manifests"));
     for (directory, names) in OWN {
+        // Keys behind a link are their owner's, such as those in /etc/kubernetes/pki.
+        let is_linked = [directory, up::PKI_FOLDER].iter().any(|it| data.join(it).is_symlink());
+        if directory.starts_with(up::PKI_FOLDER) && is_linked {
+            continue;
+        }
         let directory = data.join(directory);
         remove_all(&directory, names)?;
         // It stays if it is a mount point or has other files.
@@ -185,6 +190,14 @@ mod tests {
         let directory = directory_with(&own);
         remove(directory.path(), false).unwrap();
         assert!(!directory.path().exists());
+    }
+
+    #[test]
+    fn keys_behind_a_link_stay() {
+        let (data, keys) = (directory_with(&[]), directory_with(&["ca.key", "etcd/ca.key"]));
+        std::os::unix::fs::symlink(keys.path(), data.path().join("pki")).unwrap();
+        remove(data.path(), true).unwrap();
+        assert!(keys.path().join("ca.key").exists() && keys.path().join("etcd/ca.key").exists());
     }
 
     #[test]
