@@ -72,7 +72,7 @@ pub struct Tokens {
     issuers: Issuers,
     objects: Arc<dyn Objects>,
     extends_expiration: bool,
-    takes_bootstrap_tokens: bool,
+    has_bootstrap_auth: bool,
     /// Claims of tokens whose signature has been verified, by the token's SHA-256.
     verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
 }
@@ -91,7 +91,7 @@ impl Tokens {
             issuers,
             objects,
             extends_expiration: false,
-            takes_bootstrap_tokens: true,
+            has_bootstrap_auth: true,
             verified: Mutex::default(),
         }
     }
@@ -103,8 +103,8 @@ impl Tokens {
     }
 
     /// Whether bootstrap tokens authenticate.
-    pub fn taking_bootstrap_tokens(self, takes_bootstrap_tokens: bool) -> Self {
-        Self { takes_bootstrap_tokens, ..self }
+    pub fn taking_bootstrap_tokens(self, has_bootstrap_auth: bool) -> Self {
+        Self { has_bootstrap_auth, ..self }
     }
 
     /// Who issues tokens here.
@@ -169,7 +169,7 @@ impl Tokens {
         };
         if let Ok(presented) = token.parse::<BootstrapToken>() {
             let here = here();
-            if here.is_empty() || !self.takes_bootstrap_tokens {
+            if here.is_empty() || !self.has_bootstrap_auth {
                 return Ok(None);
             }
             let now = Timestamp::from_second(now_seconds()).unwrap_or(Timestamp::MAX);
