@@ -2,7 +2,7 @@
 //! report their own service proxy and DNS server as those pods (`kijabi_agent::components`).
 
 use anyhow::Context as _;
-use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DNS, PROXY};
+use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -20,23 +20,27 @@ pub(crate) async fn create(client: &Client) -> anyhow::Result<()> {
         {"key": "CriticalAddonsOnly", "operator": "Exists"},
         {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
     ]);
+    // Not required, or the second pod would stay pending in a cluster of one node.
+    let apart = json!({"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname",
+        "labelSelector": {"matchLabels": {"k8s-app": "kube-dns"}}}});
+    dns["spec"]["template"]["spec"]["affinity"] =
+        json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [apart]}});
     post(client, "deployments", &dns).await.context("cannot create the Deployment coredns")
 }
 
 fn workload(name: &str, app: &str, priority_class: &str) -> Value {
     let labels = json!({"k8s-app": app});
-    let description = "Shows the state of a part of the Kijabi agent, which runs on every node with \
-                       or without these pods. They have no container.";
+    let (key, description) = DESCRIPTION;
     json!({
         "metadata": {
             "name": name,
             "labels": labels,
-            "annotations": {"kubernetes.io/description": description},
+            "annotations": {key: description},
         },
         "spec": {
             "selector": {"matchLabels": labels},
             "template": {
-                "metadata": {"labels": labels},
+                "metadata": {"labels": labels, "annotations": {key: description}},
                 "spec": {
                     "containers": [{"name": name, "image": ADDON_IMAGE}],
                     "nodeSelector": {AGENT_LABEL: "true"},

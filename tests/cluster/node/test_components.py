@@ -58,6 +58,20 @@ def test_logs_but_no_exec(system):
     assert refused.returncode and "has no container" in refused.stderr
 
 
+def test_top_describe_and_debug(system):
+    kubectl, name = Kubectl(system), proxy_pod(system)["metadata"]["name"]
+
+    def memory():
+        rows = map(str.split, kubectl("top pods --no-headers").splitlines())
+        return {row[0]: int(row[2].removesuffix("Mi")) for row in rows}
+
+    for pod in (name, f"etcd-{lab.MASTER}"):
+        eventually(lambda pod=pod: memory()[pod] > 0)
+        assert "No container" in kubectl(f"describe pod {pod}")
+    refused = kubectl.run(f"debug {name} --image=busybox")
+    assert refused.returncode and "has no container" in refused.stderr
+
+
 @serial
 def test_a_dns_error_is_in_the_log_of_coredns_alone(system):
     kubectl, error = Kubectl(system), "ignoring the ConfigMap kube-system/kube-dns"

@@ -57,6 +57,10 @@ impl Addons {
         });
     }
 
+    pub(super) fn all(&self) -> Vec<Arc<Pod>> {
+        self.0.borrow().values().cloned().collect()
+    }
+
     pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         let pods = self.0.borrow();
         pods.values().find(|it| namespace == NAMESPACE && it.name_any() == name).cloned()

@@ -7,12 +7,14 @@
 //! ```text
 //! addons.rs   reports their health as the status of those pods
 //! log.rs      the files that `kubectl logs` reads
+//! usage.rs    their parts of the process's CPU and memory
 //! ```
 //!
-// Differs from Kubernetes: no `exec` and no metrics for these pods, and `coredns` pods have no address.
+// Differs from Kubernetes: no `exec` and no `debug` for these pods.
 
 mod addons;
 mod log;
+mod usage;
 
 use std::net::IpAddr;
 
@@ -23,6 +25,7 @@ use serde_json::json;
 pub(crate) use self::addons::{Addons, is_addon, report};
 pub use self::log::Logs;
 pub(crate) use self::log::log_path;
+pub(crate) use self::usage::add_usage;
 use crate::pod_spec::app_containers;
 
 /// The image name that marks a pod in `kube-system` as an add-on. It is never pulled.
@@ -33,6 +36,12 @@ pub const AGENT_LABEL: &str = "kijabi.io/agent";
 pub const PROXY: &str = "kube-proxy";
 /// The name of the DNS server's container and log.
 pub const DNS: &str = "coredns";
+/// The annotation by which `kubectl describe` says what such a pod is.
+pub const DESCRIPTION: (&str, &str) = (
+    "kubernetes.io/description",
+    "No container: shows the health and log of a part of the node's kijabi process, which runs with \
+     or without this pod.",
+);
 
 /// The current run of a component.
 #[derive(Clone, Debug, PartialEq)]

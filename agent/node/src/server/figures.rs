@@ -28,7 +28,8 @@ pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response
             let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");
             let disks = if is_short { None } else { Some(shared.stats.disks(shared).await) };
             let data = shared.volumes.as_ref().map(|it| it.folder());
-            let summary = stats::summary(&shared.node.name, data, &sample, disks.as_deref());
+            let mut summary = stats::summary(&shared.node.name, data, &sample, disks.as_deref());
+            crate::components::add_usage(shared, &mut summary).await;
             (JSON, summary.to_string())
         }
     };

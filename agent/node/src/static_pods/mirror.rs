@@ -1,13 +1,14 @@
 //! Mirror pods: read-only copies in the API of this node's static pods and of the control plane
 //! components that share the agent's process. Deleting one only gets it created again.
 // Differs from Kubernetes: the mirror pods of control plane components have no container behind
-// them, so `kubectl exec` and `top` have nothing to show.
+// them, so `kubectl exec` has nothing to enter.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use kijabi_common::supervisor;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
@@ -18,9 +19,11 @@ use crate::api::{ApiError, PodChange};
 use crate::components::{self, Run};
 use crate::pod::status::is_ready;
 use crate::pod::{NodeContext, Shared};
+use crate::pod_spec::app_containers;
 use crate::time;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
+const COMPONENT_IMAGE: &str = concat!("kijabi:", env!("CARGO_PKG_VERSION"));
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
@@ -50,6 +53,15 @@ impl Mirrors {
         }
     }
 
+    /// The mirror pods of control plane components.
+    pub(crate) fn of_components(&self) -> Vec<Arc<Pod>> {
+        let is_component = |pod: &&Arc<Pod>| {
+            app_containers(pod).iter().all(|it| it.image.as_deref() == Some(COMPONENT_IMAGE))
+                && pod.labels().get("tier").is_some_and(|tier| tier == "control-plane")
+        };
+        self.0.lock().iter().flatten().filter(is_component).cloned().collect()
+    }
+
     pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         let is_named = |it: &&Arc<Pod>| {
             it.metadata.namespace.as_deref() == Some(namespace) && it.name_any() == name
@@ -64,8 +76,8 @@ pub(crate) async fn publish(
     client: kube::Client,
     components: Vec<&'static str>,
 ) {
-    let components: Vec<_> =
-        components.iter().map(|name| Arc::new(component(name, &shared.node))).collect();
+    let mut components: Vec<_> =
+        components.iter().map(|name| Component::new(name, &shared.node)).collect();
     let mut publisher = Publisher { shared, client, sent: BTreeMap::new() };
     let mut wait = SYNC_EVERY;
     loop {
@@ -73,7 +85,11 @@ pub(crate) async fn publish(
         let Some(mirrors) = publisher.shared.host.mirrors.0.lock().clone() else { continue };
         let mut sources = publisher.shared.known.pods();
         sources.retain(|pod| is_static(pod));
-        sources.extend_from_slice(&components);
+        let failures = supervisor::failures();
+        for component in &mut components {
+            let is_healthy = !failures.contains_key(component.name);
+            sources.push(component.pod(is_healthy, &publisher.shared.node));
+        }
         publisher.sent.retain(|uid, _| mirrors.iter().any(|it| it.metadata.uid == *uid));
         let mut results = Vec::new();
         for mirror in &mirrors {
@@ -141,21 +157,46 @@ impl Publisher {
     }
 }
 
-/// The pod that stands for an in-process component. The process exits when any component does, so
-/// it is running for as long as this agent is.
-fn component(name: &str, node: &NodeContext) -> Pod {
-    let (image, now) = (concat!("kijabi:", env!("CARGO_PKG_VERSION")), time::time(time::now()));
-    let pod: Pod = serde_json::from_value(json!({
-        "metadata": {
-            "name": name, "namespace": "kube-system",
-            "labels": {"component": name, "tier": "control-plane"},
-        },
-        "spec": {
-            "hostNetwork": true, "priorityClassName": "system-node-critical",
-            "containers": [{"name": name, "image": image}],
-        },
-    }))
-    .expect("the literal above is a pod");
-    let run = Run { started_at: now.clone(), restarts: 0, is_ready: true };
-    Pod { status: Some(components::status(&pod, &run, node.ip, &now)), ..bind(pod, &node.name) }
+/// A component of this process. The process exits with the store or the API server; the others are
+/// restarted by their supervisor, under the same name.
+struct Component {
+    name: &'static str,
+    pod: Arc<Pod>,
+    run: Run,
+}
+
+impl Component {
+    fn new(name: &'static str, node: &NodeContext) -> Self {
+        let (key, description) = components::DESCRIPTION;
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {
+                "name": name, "namespace": "kube-system",
+                "labels": {"component": name, "tier": "control-plane"},
+                "annotations": {key: description},
+            },
+            "spec": {
+                "hostNetwork": true, "priorityClassName": "system-node-critical",
+                "containers": [{"name": name, "image": COMPONENT_IMAGE}],
+            },
+        }))
+        .expect("the literal above is a pod");
+        let run = Run { started_at: time::time(time::now()), restarts: 0, is_ready: true };
+        let status = Some(components::status(&pod, &run, node.ip, &run.started_at));
+        Self { name, pod: Arc::new(Pod { status, ..bind(pod, &node.name) }), run }
+    }
+
+    /// Its pod, which is not ready after a failure and counts the recovery as a restart.
+    fn pod(&mut self, is_healthy: bool, node: &NodeContext) -> Arc<Pod> {
+        if self.run.is_ready != is_healthy {
+            let now = time::time(time::now());
+            self.run.is_ready = is_healthy;
+            if is_healthy {
+                self.run.started_at.clone_from(&now);
+                self.run.restarts = self.run.restarts.saturating_add(1);
+            }
+            let status = components::status(&self.pod, &self.run, node.ip, &now);
+            Arc::make_mut(&mut self.pod).status = Some(status);
+        }
+        self.pod.clone()
+    }
 }

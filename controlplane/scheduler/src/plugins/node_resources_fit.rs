@@ -21,12 +21,22 @@ pub fn prepare_score(_: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn
     Some(Box::new(Fit))
 }
 
+/// Whether a pod only shows a part of the node's `kijabi` process. The agent does not count it either.
+fn has_no_container(pod: &PodInfo) -> bool {
+    let [image] = pod.images.as_slice() else { return false };
+    let is_component = || pod.labels.get("tier").is_some_and(|tier| tier == "control-plane");
+    pod.key.namespace == "kube-system"
+        && (image == "kijabi:built-in" || (image.starts_with("kijabi:") && is_component()))
+}
+
 /// What is short on the node, and whether any of it is more than the whole node has.
 fn shortage(view: View<'_>, slot: Slot) -> (Shortage, bool) {
     let node = view.node(slot);
     let wanted = &view.pod.requests;
+    let is_full = |taken: usize| taken as i64 >= node.allocatable.pods;
+    let counted = || node.pods.values().filter(|pod| !has_no_container(pod)).count();
     let mut short = Shortage {
-        pods: node.pods.len() as i64 + 1 > node.allocatable.pods,
+        pods: is_full(node.pods.len()) && !has_no_container(view.pod) && is_full(counted()),
         ..Shortage::default()
     };
     let mut hopeless = false;

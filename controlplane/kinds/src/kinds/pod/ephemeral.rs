@@ -30,11 +30,23 @@ pub fn prepare_ephemeral(object: &mut Value, old: &Value) {
     bump_generation_for("spec", object, old);
 }
 
+/// Whether it is a `kube-proxy` or `coredns` pod, for which the agent starts nothing.
+fn has_no_container(pod: &Value) -> bool {
+    let [container] = pod.get_or_null("spec").list("containers") else { return false };
+    pod.get_or_null("metadata").text("namespace") == "kube-system"
+        && container.text("image") == "kijabi:built-in"
+}
+
 /// What is wrong with such an update.
 pub fn validate_ephemeral(object: &Value, old: &Value) -> Vec<FieldError> {
     if old.get_or_null("metadata").get_or_null("annotations").has(MIRROR) {
         let detail = "static pods do not support ephemeral containers";
         return vec![FieldError::forbidden("", detail)];
+    }
+    if has_no_container(old) {
+        let detail = "this pod has no container: it shows a part of the node's kijabi process; \
+                      use kubectl logs, or kubectl debug node/NAME";
+        return vec![FieldError::forbidden(PATH, detail)];
     }
     let mut errors = only_new(check::pod(object), || check::pod(old));
     let new = object.get_or_null("spec").list(LIST);
