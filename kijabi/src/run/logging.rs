@@ -5,10 +5,14 @@
 
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use kijabi_agent::components::{DNS, Logs, PROXY};
+use kijabi_server::logging::{RAFT_RETRIES, Repeats};
 use parking_lot::Mutex;
-use tracing::Metadata;
+use tracing::callsite::Identifier;
+use tracing::level_filters::LevelFilter;
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -23,6 +27,8 @@ const COMPONENTS: [(&str, &[&str]); 6] = [
 ];
 
 static COMPONENT_LOGS: Mutex<Option<Logs>> = Mutex::new(None);
+/// Warnings and errors by the place in the program that writes them.
+static REPEATS: LazyLock<Repeats<Identifier>> = LazyLock::new(Repeats::default);
 
 /// Starts logging. `filter` is a level or a tracing filter.
 pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
@@ -32,10 +38,15 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
                  kube_client::client::builder=off,kube_client::client::tls=error,\
                  object_store=warn,\
                  openraft::raft::responder=error";
-    let filter = if filter.contains('=') { filter.to_owned() } else { format!("{filter}{quiet}") };
+    let retries = RAFT_RETRIES.join("=error,");
+    let filter = if filter.contains('=') {
+        filter.to_owned()
+    } else {
+        format!("{filter}{quiet},{retries}=error")
+    };
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::try_new(filter)?)
-        .with_writer(Output { component: None })
+        .with_writer(Output { component: None, omitted: Some(0) })
         .with_ansi(false)
         .init();
     Ok(())
@@ -59,29 +70,46 @@ pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
 /// Standard error, and the log of a component. Each write is one whole event.
 struct Output {
     component: Option<&'static str>,
+    /// How many lines like this one were omitted before it; `None` if it is omitted itself.
+    omitted: Option<u64>,
 }
 
 impl MakeWriter<'_> for Output {
     type Writer = Self;
 
     fn make_writer(&self) -> Self {
-        Self { component: None }
+        Self { component: None, omitted: Some(0) }
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
         let is_own = |targets: &[&str]| targets.iter().any(|it| event.target().starts_with(it));
-        Self { component: COMPONENTS.iter().find(|(_, it)| is_own(it)).map(|(name, _)| *name) }
+        let component = COMPONENTS.iter().find(|(_, it)| is_own(it)).map(|(name, _)| *name);
+        // Whoever asks for debug lines gets everything.
+        let is_limited =
+            *event.level() <= Level::WARN && LevelFilter::current() < LevelFilter::DEBUG;
+        Self {
+            component,
+            omitted: if is_limited { REPEATS.admit(event.callsite()) } else { Some(0) },
+        }
     }
 }
 
 impl Write for Output {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let written = io::stderr().write_all(event);
+        let mut line = String::from_utf8_lossy(event);
+        match self.omitted {
+            None => return Ok(event.len()),
+            Some(0) => {}
+            Some(count) => {
+                line = format!("{} similar_lines_omitted={count}\n", line.trim_end()).into();
+            }
+        }
+        let written = io::stderr().write_all(line.as_bytes());
         if let Some(component) = self.component
             && let Some(logs) = COMPONENT_LOGS.lock().as_mut()
         {
             // Standard error has the line, and a failure could only be logged.
-            let _ = logs.append(component, &String::from_utf8_lossy(event));
+            let _ = logs.append(component, &line);
         }
         written.map(|()| event.len())
     }

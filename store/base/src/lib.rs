@@ -5,6 +5,6 @@ pub mod limits;
 
 #[cfg(feature = "runtime")]
 pub use kijabi_common::tasks;
-pub use kijabi_common::{clock, rng};
+pub use kijabi_common::{clock, config_text, rng};
 #[cfg(feature = "runtime")]
 pub use kijabi_net::{conversation as net, gather};

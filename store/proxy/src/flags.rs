@@ -285,7 +285,7 @@ pub(crate) fn parse(program: &str, arguments: &[OsString]) -> Result<Command, St
     let mut command = Cli::command().bin_name(program);
     command.build();
     let mut given = vec![OsString::from(program)];
-    given.extend(plain(&command, arguments)?);
+    given.extend(plain(&command, &start_first(&command, arguments))?);
     let matches = command.try_get_matches_from_mut(given);
     let cli = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
     match cli {
@@ -297,6 +297,25 @@ pub(crate) fn parse(program: &str, arguments: &[OsString]) -> Result<Command, St
         }
         Err(error) => Err(stop(&error)),
     }
+}
+
+/// Moves `start` before the flags: etcd takes them on either side of it.
+fn start_first(command: &clap::Command, arguments: &[OsString]) -> Vec<OsString> {
+    let start = arguments
+        .first()
+        .and_then(|proxy| command.find_subcommand(proxy)?.find_subcommand("start"));
+    let takes_value = |name: &str| {
+        let mut flags = start.into_iter().flat_map(clap::Command::get_arguments);
+        flags.any(|flag| flag.get_long() == Some(name) && flag.get_action().takes_values())
+    };
+    let (mut moved, mut at) = (arguments.to_vec(), 1);
+    while let Some(name) = arguments.get(at).and_then(|word| word.to_str()?.strip_prefix("--")) {
+        at += if takes_value(name) { 2 } else { 1 };
+    }
+    if arguments.get(at).is_some_and(|word| word == "start") {
+        moved[1..=at].rotate_right(1);
+    }
+    moved
 }
 
 /// Go's forms that clap does not know: a switch with a value (`--debug=false`), and an empty text for
@@ -405,6 +424,19 @@ mod tests {
             panic!("not taken")
         };
         assert_eq!(flags.retry_delay, Duration::from_secs(2));
+    }
+
+    #[test]
+    fn flags_may_stand_before_start() {
+        let line = "gateway --endpoints=a:1 --listen-addr b:2 start --retry-delay=2s";
+        let Ok(Command::Gateway(flags)) = read(line) else { panic!("not taken") };
+        assert_eq!((flags.endpoints, &*flags.listen_addr), (vec!["a:1".to_owned()], "b:2"));
+        assert_eq!(flags.retry_delay, Duration::from_secs(2));
+        let line = "grpc-proxy --debug --namespace start start";
+        let Ok(Command::GrpcProxy(flags)) = read(line) else { panic!("not taken") };
+        assert!(flags.debug && flags.namespace == "start");
+        let unknown = read("gateway --nope=1 start").unwrap_err();
+        assert_eq!(unknown, Stop::Wrong("Error: unknown flag: --nope".into()));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use kijabi_machine::Machine;
 use tokio::sync::{Notify, watch};
 
 use crate::auto_compaction;
-use crate::consensus::{self, Applier, Raft};
+use crate::consensus::{Applier, Raft};
 use crate::fatal::Fatal;
 use crate::leases;
 use crate::limits::LOG_BYTES_BEFORE_SNAPSHOT;
@@ -158,14 +158,12 @@ impl DatabaseSize {
 }
 
 /// Asks for a snapshot when the log has grown by [`LOG_BYTES_BEFORE_SNAPSHOT`]: Raft itself only
-/// counts entries, and an entry may be a megabyte. What a snapshot has is dropped if nobody else may
-/// need it.
+/// counts entries, and an entry may be a megabyte.
 pub(crate) async fn bound_log(raft: Raft, metrics: Arc<Metrics>) {
     let mut interval = tokio::time::interval(SIZE_INTERVAL);
     let mut asked_at = metrics.disk.wal_written();
     loop {
         interval.tick().await;
-        consensus::purge_if_alone(&raft).await;
         let written = metrics.disk.wal_written();
         if written - asked_at < LOG_BYTES_BEFORE_SNAPSHOT {
             continue;

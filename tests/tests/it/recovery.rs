@@ -79,6 +79,7 @@ fn a_lost_machine_is_replaced_and_a_lost_cluster_comes_back_from_its_backup() {
     machine_upkeep::an_agent_that_cannot_start_leaves_the_store_running(&lab);
     machine_upkeep::a_master_is_reset_and_joins_during_an_election(&lab);
     a_lost_machine_is_replaced_by_one_command(&lab);
+    the_founder_is_replaced_at_its_address(&lab);
 
     // On a machine that is not lost.
     let store = Store::start(&lab.place("w1-k8s"), ([192, 168, 1, 101], 9_000).into());
@@ -191,6 +192,21 @@ fn a_lost_machine_is_replaced_by_one_command(lab: &Lab) {
     let now = members();
     assert_eq!(now.lines().count(), 3, "{now}");
     assert_ne!(id(&now), old, "the old member is out: {now}");
+}
+
+/// The new member replays a log whose first membership names its own address under another id.
+fn the_founder_is_replaced_at_its_address(lab: &Lab) {
+    let upload = format!("certs upload --data-dir {}", lab.data("m2-k8s"));
+    let key = kijabi(lab, "m2-k8s", &upload).unwrap();
+    let key = format!("--certificate-key {}", key.trim());
+    lose(lab, "m-k8s");
+    let machine = as_machine(lab, "m-k8s", "192.168.1.10");
+    let join = format!("join 192.168.1.11:6443 {TRUSTING} --control-plane {key} {machine}");
+    kijabi(lab, "m-k8s", &join).unwrap();
+    let store = format!("unix://{}/store.sock", lab.data("m-k8s"));
+    let members = kijabi(lab, "m-k8s", &format!("store member list --endpoints {store}")).unwrap();
+    assert_eq!(members.matches(", started, ").count(), 3, "{members}");
+    assert_eq!(lab.kubectl("m-k8s", READ_SECRET).unwrap(), "c2VzYW1l");
 }
 
 /// As if the disk of a machine's store were not mounted.

@@ -33,6 +33,8 @@ impl WatchCache {
     async fn follow_for_ever(&self) {
         let mut pause = RETRY_MIN;
         let mut filled = false;
+        // An outage is logged once, not for each try.
+        let mut failed_at = None;
         loop {
             let before = self.revision();
             let outcome = if filled { self.follow().await } else { self.fill().await };
@@ -43,7 +45,11 @@ impl WatchCache {
                     continue;
                 }
                 Err(StoreError::Compacted) => filled = false,
+                Err(error) if failed_at == Some(self.revision()) => {
+                    tracing::debug!(resource = self.kind.plural, %error, "watching the store still fails");
+                }
                 Err(error) => {
+                    failed_at = Some(self.revision());
                     tracing::warn!(resource = self.kind.plural, %error, "watching the store failed");
                 }
             }

@@ -110,6 +110,11 @@ impl Checkpoint {
     pub fn open(&self) -> Result<State, StateError> {
         State::open(&self.path)
     }
+
+    /// Opens it for reading, which several may do at once.
+    pub fn read(&self) -> Result<State, StateError> {
+        State::open_read_only(&self.path)
+    }
 }
 
 impl Drop for Checkpoint {
@@ -186,6 +191,18 @@ mod tests {
         assert_eq!(value.as_deref(), Some(&[7; 300][..]));
         let folders = std::fs::read_dir(dir.path().join("b")).unwrap().count();
         assert_eq!(folders, 2, "CURRENT and the state it names");
+    }
+
+    #[test]
+    fn a_checkpoint_has_several_readers_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, state) = StateHome::open(dir.path()).unwrap();
+        filled(&state, 20, &vec![7; 100_000]);
+        let checkpoint = home.checkpoint(&state, "shared").unwrap();
+        let expected = stream_of(&state);
+        filled(&state, 30, b"later");
+        let readers = [checkpoint.read().unwrap(), checkpoint.read().unwrap()];
+        assert!(readers.iter().all(|reader| stream_of(reader) == expected));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! so what a crash leaves is the state at some earlier applied index, whole (APPLY-1).
 
 mod large;
+mod options;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -16,13 +17,11 @@ use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
 };
 use large::{Again, Scan};
+use options::{database_options, family_options};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, Env, Options, ReadOptions, WriteBatch, WriteOptions,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, ReadOptions, WriteBatch,
+    WriteOptions,
 };
-
-/// Bytes of a file that have not begun their way to the disk.
-const SYNC_BYTES: u64 = 1 << 20;
 
 /// The state of one member. Readers and the one writer share it.
 pub struct State {
@@ -69,29 +68,26 @@ impl std::fmt::Debug for StateView<'_> {
 impl State {
     /// Opens the state in `path`, or begins an empty one.
     pub fn open(path: &Path) -> Result<Self, StateError> {
+        Self::open_as(path, false)
+    }
+
+    /// Opens a state that nobody writes to, without its lock: there may be many readers.
+    pub(crate) fn open_read_only(path: &Path) -> Result<Self, StateError> {
+        Self::open_as(path, true)
+    }
+
+    fn open_as(path: &Path, read_only: bool) -> Result<Self, StateError> {
+        let options = database_options().map_err(failed)?;
         let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
-        let mut options = Options::default();
-        options.create_if_missing(true);
-        options.create_missing_column_families(true);
-        // RocksDB's own log is off, so all tables must reach the disk together (APPLY-1).
-        options.set_atomic_flush(true);
-        options.set_db_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
-        options.set_max_background_jobs(2);
-        // A large file does not wait for the disk as a whole, and the log with it.
-        options.set_bytes_per_sync(SYNC_BYTES);
-        options.set_keep_log_file_num(2);
-        options.set_max_log_file_size(1 << 20);
-        options.set_stats_dump_period_sec(0);
-        options.set_max_open_files(512);
-        options.set_paranoid_checks(true);
-        // Compactions, which wait for nobody, leave the processor to those for whom somebody waits.
-        let mut env = Env::new().map_err(failed)?;
-        env.lower_thread_pool_cpu_priority();
-        options.set_env(&env);
         let families = FAMILIES
             .into_iter()
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache)));
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(failed)?;
+        let db = if read_only {
+            DB::open_cf_descriptors_read_only(&options, path, families, false)
+        } else {
+            DB::open_cf_descriptors(&options, path, families)
+        };
+        let db = db.map_err(failed)?;
         let has_large = AtomicBool::new(false);
         let mut state = Self { db, path: path.to_owned(), cache, has_large };
         state.has_large = state.has_any(large::LARGE)?.into();
@@ -278,21 +274,6 @@ const FAMILIES: [&str; 5] = [
     Table::Lease.name(),
     Table::Cluster.name(),
 ];
-
-fn family_options(cache: &Cache) -> Options {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(cache);
-    blocks.set_bloom_filter(10.0, false);
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let mut options = Options::default();
-    options.set_block_based_table_factory(&blocks);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
-    options.set_max_write_buffer_number(3);
-    options.set_level_compaction_dynamic_level_bytes(true);
-    options
-}
 
 fn failed(error: rocksdb::Error) -> StateError {
     StateError(error.into_string())

@@ -160,7 +160,7 @@ impl Wal {
             job.bytes += bytes;
             job.records.push(Record::Entry(entry));
         }
-        inner.jobs.push(Job { durable: Some(durable), ..job });
+        inner.push(Job { durable: Some(durable), ..job });
         inner.urgent += 1;
         let writes = inner.who_writes();
         match writes {

@@ -44,6 +44,8 @@ pub(super) struct Shared {
 pub(super) struct Inner {
     pub(super) memory: Memory,
     pub(super) jobs: Vec<Job>,
+    /// How many jobs there have been.
+    issued: u64,
     /// Jobs that somebody waits for; the others are written along with them.
     pub(super) urgent: usize,
     /// Whether somebody writes; nobody else does then.
@@ -87,7 +89,7 @@ impl Shared {
 
     pub(super) fn submit(&self, inner: &mut Inner, job: Job) {
         let urgent = job.durable.is_some();
-        inner.jobs.push(job);
+        inner.push(job);
         if urgent {
             inner.urgent += 1;
             self.wake.notify_one();
@@ -178,6 +180,7 @@ impl Inner {
         Self {
             memory,
             jobs: Vec::new(),
+            issued: 0,
             urgent: 0,
             writing: false,
             quick_syncs: 0,
@@ -186,6 +189,12 @@ impl Inner {
             closed: false,
             failed: None,
         }
+    }
+
+    /// Queues a job under the next number (WAL-2).
+    pub(super) fn push(&mut self, job: Job) {
+        self.issued += 1;
+        self.jobs.push(Job { number: self.issued, ..job });
     }
 
     /// The caller writes what it has just added if nobody else writes, and the disk is so quick
@@ -227,7 +236,7 @@ impl Job {
             _ => ENTRY_ID_BYTES,
         };
         let bytes = frame::frame_bytes(payload);
-        Self { records: vec![record], stamps: Vec::new(), bytes, durable }
+        Self { records: vec![record], bytes, durable, ..Self::default() }
     }
 }
 

@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use kijabi_base::check;
+
 use super::Callback;
 use super::error::WalError;
 use super::frame::{self, Record};
@@ -23,6 +25,8 @@ const ZEROED_FOR_BYTES_MAX: usize = if cfg!(test) { 512 } else { 16 << 10 };
 /// One request to the writer, in the order of the log (WAL-2).
 #[derive(Default)]
 pub(crate) struct Job {
+    /// Counts the jobs in the order in which they were issued, from 1.
+    pub(crate) number: u64,
     pub(crate) records: Vec<Record>,
     /// The stamps of the entries among the records, in their order.
     pub(crate) stamps: Vec<u64>,
@@ -42,6 +46,9 @@ pub(crate) struct Writer {
     /// What the written records amount to; the memory may be ahead of it.
     written: HardState,
     buffer: Vec<u8>,
+    /// The number of the last job that was written, and of the last one that a sync has covered.
+    last_written: u64,
+    last_synced: u64,
 }
 
 /// Ends the log if whoever writes panics.
@@ -66,7 +73,17 @@ impl Writer {
         written: HardState,
     ) -> Self {
         let (reserved, durable) = (offset, offset);
-        Self { shared, segments, offset, reserved, durable, written, buffer: Vec::new() }
+        Self {
+            shared,
+            segments,
+            offset,
+            reserved,
+            durable,
+            written,
+            buffer: Vec::new(),
+            last_written: 0,
+            last_synced: 0,
+        }
     }
 
     /// Writes a batch and answers those who wait for it. A write that fails ends the log.
@@ -80,15 +97,21 @@ impl Writer {
             self.shared.fail(&error, jobs);
             return;
         }
-        // Invariant (WAL-1): answered only now, after the sync.
-        for job in jobs {
-            if let Some(durable) = job.durable {
-                durable(Ok(()));
-            }
-        }
+        self.acknowledge(jobs);
         if let Err(error) = self.after_batch() {
             tracing::error!(%error, "the raft log cannot be written; the member must stop");
             self.shared.fail(&error, Vec::new());
+        }
+    }
+
+    /// Answers those who wait: only after the sync (WAL-1).
+    fn acknowledge(&self, jobs: Vec<Job>) {
+        for job in jobs {
+            let (number, synced) = (job.number, self.last_synced);
+            check!(Wal1, number <= synced, "write {number} is acknowledged, {synced} is durable");
+            if let Some(durable) = job.durable {
+                durable(Ok(()));
+            }
         }
     }
 
@@ -105,6 +128,9 @@ impl Writer {
         let mut places = Vec::new();
         self.buffer.clear();
         for job in jobs.iter_mut() {
+            let (number, before) = (job.number, self.last_written);
+            check!(Wal2, number == before + 1, "write {number} follows write {before}");
+            self.last_written = number;
             let mut stamps = job.stamps.iter();
             for record in std::mem::take(&mut job.records) {
                 let offset = start + self.buffer.len() as u32;
@@ -159,7 +185,7 @@ impl Writer {
     fn sync(&mut self, segment: &Segment) -> Result<(), WalError> {
         let started = kijabi_base::clock::now();
         segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
-        self.durable = self.offset;
+        (self.durable, self.last_synced) = (self.offset, self.last_written);
         let took = started.elapsed();
         self.shared.synced(took);
         (self.shared.options.on_sync)(self.buffer.len(), took);
@@ -218,5 +244,44 @@ impl Writer {
         {
             tracing::warn!(%error, "cannot sync the raft log's folder");
         }
+    }
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use std::path::Path;
+
+    use super::super::{WalOptions, recover};
+    use super::*;
+    use crate::vfs::sim::{Image, SimVfs};
+
+    fn writer() -> Writer {
+        let vfs = Arc::new(SimVfs::from_image(Image::new()));
+        let (dir, options) =
+            (Path::new("/wal"), WalOptions { segment_bytes: 4096, ..WalOptions::default() });
+        let recover::Recovered { memory, segments, offset } =
+            recover::recover(&*vfs, dir, &options).unwrap();
+        let written = memory.hard.clone();
+        Writer::new(Arc::new(Shared::new(vfs, dir, options, memory)), segments, offset, written)
+    }
+
+    fn job(number: u64) -> Vec<Job> {
+        vec![Job { number, ..Job::of(Record::Truncate { from: 0 }, None) }]
+    }
+
+    #[test]
+    #[should_panic(expected = "Wal1 violated: write 2 is acknowledged, 1 is durable")]
+    fn an_answer_before_the_sync_is_noticed() {
+        let mut writer = writer();
+        writer.turn(job(1));
+        writer.acknowledge(job(2));
+    }
+
+    #[test]
+    #[should_panic(expected = "Wal2 violated: write 3 follows write 1")]
+    fn a_write_out_of_order_is_noticed() {
+        let mut writer = writer();
+        writer.turn(job(1));
+        writer.turn(job(3));
     }
 }

@@ -16,6 +16,7 @@ pub(crate) mod downgrade;
 pub(crate) mod force;
 pub(crate) mod join;
 mod links;
+mod quorum;
 pub(crate) mod remote;
 mod voters;
 
@@ -153,6 +154,7 @@ impl Cluster {
 /// Starts what goes on without being asked; it ends with `halt`.
 pub(crate) fn run(cluster: &Cluster, halt: &Shutdown, fatal: &Fatal) {
     spawn_until("voters", halt.clone(), voters::run(cluster.clone()));
+    spawn_until("quorum", halt.clone(), quorum::watch(cluster.0.store.clone()));
     let departure = departure::watch(cluster.clone(), fatal.clone());
     spawn_until("departure", halt.clone(), departure);
     spawn_until("cluster-version", halt.clone(), downgrade::run(cluster.0.store.clone()));

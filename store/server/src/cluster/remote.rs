@@ -20,7 +20,8 @@ use tonic::{Code, Request, Response, Status};
 use tower::Service as _;
 
 use super::{Attempt, Change, Changed, Cluster, peer_urls};
-use crate::peer::client::{call, never_sent};
+use crate::peer::admit::check_version;
+use crate::peer::client::{call, never_sent, versioned};
 use crate::peer::connect::{Dial, Patience, channel};
 use crate::service::cluster::{from_wire, to_wire};
 use crate::status::EtcdError;
@@ -55,7 +56,7 @@ impl Remote {
         limit: Duration,
     ) -> Result<wire::MembersResponse, Status> {
         let request = wire::MembersRequest { member_id: asking };
-        call(limit, self.client(urls).members(request)).await
+        call(limit, self.client(urls).members(versioned(Request::new(request)))).await
     }
 
     /// Has the leader at `urls` make a change.
@@ -67,7 +68,7 @@ impl Remote {
     ) -> Attempt {
         let cluster_id = self.cluster_id;
         let request = wire::MembersChange { cluster_id, change: Some(encode(change)) };
-        let mut request = Request::new(request);
+        let mut request = versioned(Request::new(request));
         request.set_timeout(limit);
         let mut client = self.client(urls);
         match tokio::time::timeout(limit, client.change(request)).await {
@@ -136,6 +137,9 @@ impl MembershipPort {
         &self,
         request: HttpRequest<Incoming>,
     ) -> HttpResponse<tonic::body::Body> {
+        if let Err(refusal) = check_version(request.headers()) {
+            return Status::failed_precondition(refusal.to_string()).into_http();
+        }
         let answered = MembershipServer::new(self.clone()).call(request).await;
         answered.unwrap_or_else(|never| match never {})
     }

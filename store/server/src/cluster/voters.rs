@@ -4,9 +4,10 @@
 //! trap: this is a loop and not a step of the change, because the leader may change between the
 //! entry that adds a member and the one that makes it a voter; whoever leads goes on.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kijabi_base::clock;
+use kijabi_base::clock::{self, Instant};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 
 use super::Cluster;
@@ -25,16 +26,19 @@ pub(crate) async fn run(cluster: Cluster) {
     // Changes with the members and with who leads.
     let mut changes = cluster.0.raft.server_metrics();
     let mut is_news = true;
+    let mut rounds = Rounds::default();
     loop {
         let seen = Roster::look(&cluster.0.raft);
         let limit = cluster.0.store.config().election_timeout;
         follow(&cluster, &seen);
         if seen.leads {
             cluster.0.links.lock().observe(clock::now(), &seen);
-            if next_voter(&seen, limit).is_some() {
-                make_voter(&cluster, limit).await;
+            let mut following = rounds.completed(clock::now(), &seen, limit).into_iter();
+            if let Some(id) = following.find(|id| has_started(&cluster, *id)) {
+                make_voter(&cluster, id, limit).await;
             }
         } else {
+            rounds = Rounds::default();
             cluster.0.links.lock().forget();
         }
         let pause = if seen.peers.len() < 2 && !is_news {
@@ -69,22 +73,56 @@ fn joining(seen: &Roster, limit: Duration) -> impl Iterator<Item = u64> {
     waiting.map(|(id, _)| *id).filter(answers)
 }
 
-/// One of them that has nearly all of the log.
-fn next_voter(seen: &Roster, limit: Duration) -> Option<u64> {
-    if !seen.is_settled {
-        return None;
-    }
-    joining(seen, limit).find(|id| {
-        let matched = seen.matched.get(id).copied().unwrap_or(0);
-        matched > 0 && matched + VOTER_LAG_ENTRIES_MAX >= seen.last_index
-    })
+/// Whether a member has published its name. It did so through the leader, so it can reach the
+/// cluster, too, and knows who leads.
+fn has_started(cluster: &Cluster, id: u64) -> bool {
+    let machine = cluster.0.store.machine().read();
+    machine.member(id).is_some_and(|row| !row.name.is_empty() || !row.client_urls.is_empty())
 }
 
-async fn make_voter(cluster: &Cluster, limit: Duration) {
+/// Catch-up rounds (section 4.2.1 of Ongaro's dissertation): for each joiner, when its round began
+/// and where the leader's log ended then.
+#[derive(Debug, Default)]
+struct Rounds(BTreeMap<u64, (Instant, u64)>);
+
+impl Rounds {
+    /// The joiners that have completed a round within `limit`. A small lag alone proves nothing: in
+    /// a short log, a member that has stopped following has one, too.
+    fn completed(&mut self, now: Instant, seen: &Roster, limit: Duration) -> Vec<u64> {
+        let before = std::mem::take(&mut self.0);
+        let mut completed = Vec::new();
+        for id in joining(seen, limit) {
+            let matched = seen.matched.get(&id).copied().unwrap_or(0);
+            let mut round = (now, seen.last_index);
+            match before.get(&id) {
+                Some(open) if matched < open.1 => round = *open,
+                Some((begun, _)) if now.duration_since(*begun) < limit => {
+                    completed.extend(is_ready(seen, id, limit).then_some(id));
+                }
+                _ => {}
+            }
+            self.0.insert(id, round);
+        }
+        completed
+    }
+}
+
+/// Whether a joiner has the current membership and nearly all of the log, and a change is possible.
+fn is_ready(seen: &Roster, id: u64, limit: Duration) -> bool {
+    let matched = seen.matched.get(&id).copied().unwrap_or(0);
+    seen.is_settled
+        && joining(seen, limit).any(|joiner| joiner == id)
+        && matched >= seen.index().max(1)
+        && matched + VOTER_LAG_ENTRIES_MAX >= seen.last_index
+}
+
+async fn make_voter(cluster: &Cluster, id: u64, limit: Duration) {
     let _turn = cluster.0.turn.lock().await;
     // Some change may have come first.
     let seen = Roster::look(&cluster.0.raft);
-    let Some(id) = next_voter(&seen, limit).filter(|_| seen.leads) else { return };
+    if !seen.leads || !is_ready(&seen, id, limit) {
+        return;
+    }
     let mut voters = seen.voters.clone();
     voters.insert(id);
     let member_id = format!("{id:x}");
@@ -97,29 +135,49 @@ async fn make_voter(cluster: &Cluster, limit: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     use super::*;
     use crate::consensus::Peer;
 
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    /// What the only voter sees of a second member.
+    fn seen(matched: u64, last_index: u64) -> Roster {
+        let mut seen = Roster::default();
+        seen.is_settled = true;
+        seen.voters = BTreeSet::from([1]);
+        seen.peers = BTreeMap::from([(1, Peer::default()), (2, Peer::default())]);
+        seen.last_index = last_index;
+        seen.matched = BTreeMap::from([(2, matched)]);
+        seen.answered = BTreeMap::from([(2, Duration::from_millis(10))]);
+        seen
+    }
+
     #[test]
     fn only_a_member_that_answers_and_has_caught_up_becomes_a_voter() {
-        let limit = Duration::from_secs(1);
-        let seen = |matched: u64, ago_ms: u64, learner: bool, is_settled: bool| {
-            let mut seen = Roster::default();
-            seen.is_settled = is_settled;
-            seen.voters = BTreeSet::from([1]);
-            let second = Peer { learner, ..Peer::default() };
-            seen.peers = BTreeMap::from([(1, Peer::default()), (2, second)]);
-            seen.last_index = 100_000;
-            seen.matched = BTreeMap::from([(2, matched)]);
-            seen.answered = BTreeMap::from([(2, Duration::from_millis(ago_ms))]);
-            seen
+        let ready = |change: fn(&mut Roster)| {
+            let mut seen = seen(100_000, 100_000);
+            change(&mut seen);
+            is_ready(&seen, 2, LIMIT)
         };
-        assert_eq!(next_voter(&seen(100_000, 10, false, true), limit), Some(2));
-        assert_eq!(next_voter(&seen(50_000, 10, false, true), limit), None, "far behind");
-        assert_eq!(next_voter(&seen(100_000, 2_000, false, true), limit), None, "silent");
-        assert_eq!(next_voter(&seen(100_000, 10, true, true), limit), None, "a learner");
-        assert_eq!(next_voter(&seen(100_000, 10, false, false), limit), None, "another change");
+        assert!(ready(|_| {}));
+        assert!(!ready(|seen| seen.last_index *= 2), "far behind");
+        assert!(!ready(|seen| seen.answered = BTreeMap::from([(2, 2 * LIMIT)])), "silent");
+        assert!(!ready(|seen| seen.peers.get_mut(&2).unwrap().learner = true), "a learner");
+        assert!(!ready(|seen| seen.is_settled = false), "another change");
+    }
+
+    #[test]
+    fn a_joiner_must_reach_a_recent_end_of_the_log() {
+        let (mut rounds, begin) = (Rounds::default(), clock::now());
+        let mut look = |ms, matched, last_index| {
+            let now = begin + Duration::from_millis(ms);
+            rounds.completed(now, &seen(matched, last_index), LIMIT) == [2]
+        };
+        assert!(!look(0, 8, 325));
+        assert!(!look(20, 8, 325), "it is stuck near the beginning of a short log");
+        assert!(!look(5_000, 325, 400), "that round took too long");
+        assert!(look(5_020, 400, 410));
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn read(path: &str, draft: &mut Draft) -> Result<(), String> {
     if size > BYTES_MAX {
         return Err(format!("larger than {BYTES_MAX} bytes"));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| opened(path, &error))?;
+    let text = kijabi_base::config_text::read(path).map_err(|error| opened(path, &error))?;
     let settings = parse(&text)?;
     draft.notice(
         Notice::info("loaded server configuration, other configuration command line flags and environment variables will be ignored if provided")

@@ -18,7 +18,7 @@ fn run(args: &[&str], env: &[(&str, &str)]) -> Result<Config, String> {
 }
 
 /// The configuration from a file with this text.
-fn from_file(text: &str) -> Result<Config, String> {
+fn from_file(text: impl AsRef<[u8]>) -> Result<Config, String> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etcd.yaml");
     std::fs::write(&path, text).unwrap();
@@ -284,7 +284,7 @@ fn the_configuration_file_replaces_flags_and_environment() {
 fn etcds_sample_of_a_configuration_file_is_taken() {
     let transport =
         "{cert-file: , key-file: , client-cert-auth: false, trusted-ca-file: , auto-tls: false}";
-    let config = from_file(&format!(
+    let config = from_file(format!(
         "name: 'default'\ndata-dir:\nwal-dir:\nsnapshot-count: 10000\nheartbeat-interval: 100\n\
          election-timeout: 1000\nquota-backend-bytes: 0\nlisten-peer-urls: http://localhost:2380\n\
          listen-client-urls: http://localhost:2379\nmax-wals: 5\ncors:\n\
@@ -302,6 +302,13 @@ fn etcds_sample_of_a_configuration_file_is_taken() {
     assert!(!config.strict_reconfig_check);
     assert_eq!(config.auto_compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
     assert_eq!(config.tls.cipher_suites.len(), 2);
+}
+
+#[test]
+fn a_file_may_be_utf16_and_end_in_a_document_marker() {
+    let utf16: Vec<u8> = "\u{feff}name: a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(from_file(utf16).unwrap().name, "a");
+    assert_eq!(from_file("---\nname: a\n---\n").unwrap().name, "a");
 }
 
 #[test]

@@ -6,28 +6,28 @@
 //! it cannot read; events are published only after that.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
-use kijabi_base::clock;
+use kijabi_base::{check, clock};
 use kijabi_disk::snapshot::{Checkpoint, StateHome};
 use kijabi_disk::state::State;
 use kijabi_disk::wal::Wal;
 use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView as _, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
 use kijabi_proto::command::MemberAttributes;
-use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 
 use super::is_only_voter;
+use super::replay::{decided, read_log};
 use super::types::{
     Answer, Entry, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
-    from_disk, to_disk_id,
+    to_disk_id,
 };
 use super::work::Work;
 use crate::apply_hooks::ApplyHooks;
@@ -47,9 +47,6 @@ pub(crate) fn has_applied(state: &State) -> Result<bool, StateError> {
     Ok(state.get(Table::Meta, RAFT_APPLIED)?.is_some())
 }
 
-/// Bytes of entries read at once when a log is applied without Raft.
-const CATCH_UP_BYTES: usize = 4 << 20;
-
 /// The state machine as Raft drives it. Cloning shares.
 #[derive(Clone)]
 pub(crate) struct Applier(Arc<Inner>);
@@ -67,6 +64,8 @@ struct Inner {
     snapshot: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
     /// Entries below this index are in a state that was fetched, whatever Raft has applied itself.
     fetched_below: AtomicU64,
+    /// The last index of the newest snapshot that was taken.
+    taken: watch::Sender<u64>,
 }
 
 /// What a state says of the log and of the voters. The log may know better.
@@ -97,6 +96,7 @@ impl Applier {
             applying: tokio::sync::Mutex::new(()),
             snapshot: Mutex::new(None),
             fetched_below: AtomicU64::new(0),
+            taken: watch::Sender::new(0),
         }))
     }
 
@@ -124,6 +124,11 @@ impl Applier {
             applied: meta.last_log_id.map(|id| id.index),
             is_only_voter: is_only_voter(meta.last_membership.voter_ids(), member_id),
         })
+    }
+
+    /// Changes with each snapshot that is taken.
+    pub(crate) fn watch_snapshots(&self) -> watch::Receiver<u64> {
+        self.0.taken.subscribe()
     }
 
     /// Looks at the machine.
@@ -275,6 +280,8 @@ impl Applier {
         let (applied, revision) = {
             let mut machine = inner.machine.write();
             let (term, index) = (to_disk_id(log_id).term, log_id.index);
+            let before = machine.applied_index();
+            check!(Apply1, index > before || before == 0, "entry {index} after entry {before}");
             machine.tell_previous(inner.hooks.wants_previous());
             let mut applied = machine
                 .apply(inner.hooks.now_ms(), index, term, batch)
@@ -311,43 +318,6 @@ impl Applier {
     }
 }
 
-/// The last entry from `next` on that is committed for certain: one that is on record as such, or
-/// that this member has written while it was the only voter. Who votes on an entry is what the log
-/// says up to that very entry.
-pub(super) fn decided(wal: &Wal, next: u64, mut alone: bool, member_id: u64) -> io::Result<u64> {
-    let mut upto = wal.committed().map_or(0, |id| id.index);
-    let last = wal.last().map_or(0, |id| id.index);
-    read_log(wal, next..last + 1, |entry| {
-        if let EntryPayload::Membership(membership) = &entry.payload {
-            alone = is_only_voter(membership.voter_ids(), member_id);
-        }
-        if alone {
-            upto = upto.max(entry.log_id.index);
-        }
-        Ok(())
-    })?;
-    Ok(upto.min(last))
-}
-
-/// Reads entries, of which none may be missing, a few megabytes at a time.
-fn read_log(
-    wal: &Wal,
-    mut range: Range<u64>,
-    mut each: impl FnMut(Entry) -> io::Result<()>,
-) -> io::Result<()> {
-    while !range.is_empty() {
-        let read = wal.read(range.clone(), CATCH_UP_BYTES).map_err(io::Error::other)?;
-        let next = range.start;
-        if read.first().is_none_or(|entry| entry.id.index != next) {
-            let what = format!("entry {next} of the raft log is missing");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-        }
-        range.start += read.len() as u64;
-        read.into_iter().map(from_disk).try_for_each(|entry| each(entry?))?;
-    }
-    Ok(())
-}
-
 /// The members' table as a membership has it. The table changes in the same batch as the membership
 /// is applied with, and nowhere else, so both can never tell different stories (APPLY-1).
 fn rows(membership: &StoredMembership) -> Vec<MemberAttributes> {
@@ -376,6 +346,9 @@ impl RaftStateMachine<TypeConfig> for Applier {
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let meta = Self::meta(&self.state())?;
+        let (state, raft) =
+            (self.read(Machine::applied_index), meta.last_log_id.map_or(0, |id| id.index));
+        check!(Apply1, state == raft, "the state is at entry {state}, its applied index is {raft}");
         Ok((meta.last_log_id, meta.last_membership))
     }
 
@@ -472,8 +445,10 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
             }
         };
         drop(applying);
-        lines::snapshot_saved(meta.last_log_id.map_or(0, |id| id.index));
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        lines::snapshot_saved(index);
         *this.0.snapshot.lock() = Some((meta.clone(), Arc::clone(&checkpoint)));
+        this.0.taken.send_replace(index);
         Ok(Snapshot { meta, snapshot: checkpoint })
     }
 }

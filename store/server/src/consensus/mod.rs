@@ -10,6 +10,9 @@ mod grants;
 mod log_store;
 mod network;
 mod pipeline;
+pub(crate) mod purge;
+mod replay;
+mod rollback;
 mod roster;
 mod runtime;
 pub(crate) mod seed;
@@ -24,13 +27,12 @@ use std::sync::Arc;
 
 use openraft::SnapshotPolicy;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 
 pub(crate) use applier::{Applier, Stored, has_applied, has_compaction};
 pub(crate) use awaited::Awaited;
-pub(crate) use grants::Grants;
 pub(crate) use log_store::LogStore;
 pub(crate) use network::Network;
+pub(crate) use rollback::Rollbacks;
 pub(crate) use roster::{Roster, RosterError};
 pub(crate) use standing::{Follow, Liveness, observe};
 pub(crate) use types::{Payload, Peer, TypeConfig};
@@ -73,8 +75,10 @@ pub(crate) async fn start(
     let settings = settings(config, alone).validate().map_err(|e| failed(e.to_string()))?;
     let settings = Arc::new(settings);
     crew.spawn(log.clone().write_after_sending());
+    let rollbacks = network.rollbacks.clone();
     let starting = openraft::Raft::new(member_id, settings, network, log, applier);
     let raft = runtime::starting_in(crew, starting).await.map_err(|e| failed(e.to_string()))?;
+    rollbacks.watch(&raft);
     // One that was added to a cluster that existed gets what it needs from the leader.
     if !first_members.is_empty() {
         match raft.initialize(first_members).await {
@@ -132,33 +136,15 @@ fn settings(config: &Config, alone: bool) -> openraft::Config {
         election_timeout_min: (election_ms - longest_ms).max(1),
         election_timeout_max: longest_ms,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
-        max_in_snapshot_log_to_keep: config.snapshot_catch_up_entries,
-        purge_batch_size: PURGE_BATCH_ENTRIES,
+        // `purge.rs` decides.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // `rollback.rs` decides when Raft learns of one.
+        allow_log_reversion: Some(true),
         max_payload_entries: REPLICATION_MESSAGE_ENTRIES_MAX,
         enable_pre_vote: Some(config.pre_vote),
         // What a restarted leader knows to be committed may be old, and so may what it knows of the
         // voters until it has read its log.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
-    }
-}
-
-/// The log is purged in steps of this many entries: its files go as a whole anyway.
-const PURGE_BATCH_ENTRIES: u64 = 16;
-
-/// Drops the entries that were kept for others to catch up, if there are none: a member that began
-/// alone may have got others since, and the other way round.
-// Differs from etcd: there they are always kept.
-pub(crate) async fn purge_if_alone(raft: &Raft) {
-    let unneeded = {
-        let metrics = raft.metrics();
-        let seen = metrics.borrow_watched();
-        let alone = seen.membership_config.membership().nodes().count() < 2;
-        seen.snapshot.filter(|_| alone).filter(|snapshot| Some(*snapshot) > seen.purged)
-    };
-    if let Some(last) = unneeded
-        && let Err(error) = raft.trigger().purge_log(last.index).await
-    {
-        tracing::debug!(%error, "the log was not purged");
     }
 }

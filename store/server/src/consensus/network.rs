@@ -14,8 +14,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tonic::Status;
@@ -25,6 +25,8 @@ use super::awaited::{Awaited, Waiting};
 use super::grants::{Grants, Search};
 use super::log_store::LogStore;
 use super::pipeline::{ANSWER_TIMEOUT, Requests, Rhythm, Sent, Window};
+use super::purge::Transfers;
+use super::rollback::Rollbacks;
 use super::types::{Peer, TypeConfig, Vote, encode};
 use crate::metrics::Metrics;
 use crate::peer::client::{call, never_sent};
@@ -50,6 +52,8 @@ pub(crate) struct Network {
     pub(crate) grants: Grants,
     pub(crate) log: LogStore,
     pub(crate) awaited: Awaited,
+    pub(crate) rollbacks: Rollbacks,
+    pub(crate) transfers: Transfers,
 }
 
 /// What a connection is for.
@@ -69,6 +73,8 @@ pub(crate) struct Connection {
     search: Search,
     log: LogStore,
     waiting: Arc<Waiting>,
+    rollbacks: Rollbacks,
+    transfers: Transfers,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -84,6 +90,18 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
+    pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>, log: LogStore) -> Self {
+        Self {
+            peers,
+            metrics,
+            grants: Grants::new(log.clone()),
+            log,
+            awaited: Awaited::default(),
+            rollbacks: Rollbacks::default(),
+            transfers: Transfers::default(),
+        }
+    }
+
     fn connection(&self, target: u64, node: &Peer, purpose: Purpose) -> Connection {
         let link = self.peers.link(target, &node.peer_urls);
         Connection {
@@ -95,6 +113,8 @@ impl Network {
             search: self.grants.search(target),
             log: self.log.clone(),
             waiting: self.awaited.at(target),
+            rollbacks: self.rollbacks.clone(),
+            transfers: self.transfers.clone(),
         }
     }
 }
@@ -114,6 +134,20 @@ impl Connection {
         self.failed(&Status::data_loss(error.to_string()))
     }
 
+    /// An answer as Raft may have it.
+    fn checked(
+        &self,
+        answer: Result<StreamAppendResult<TypeConfig>, Malformed>,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        let answer = answer.map_err(|error| self.malformed(&error))?;
+        if let Err(StreamAppendError::Conflict(conflict)) = &answer {
+            let admitted = self.rollbacks.admit_conflict(self.target, conflict);
+            // Raft pauses before it tries an unreachable member again.
+            admitted.map_err(|status| Unreachable::new(&status))?;
+        }
+        Ok(answer)
+    }
+
     async fn beat(
         &mut self,
         beat: AppendEntriesRequest<TypeConfig>,
@@ -128,7 +162,7 @@ impl Connection {
             self.failed(&status)
         })?;
         self.metrics.peers.round_trip(self.target, started.elapsed());
-        wire::to_appended(answer).map_err(|error| self.malformed(&error))
+        self.checked(wire::to_appended(answer))
     }
 
     /// Opens the stream of entries: requests go out as long as there is a place for them, and
@@ -162,7 +196,7 @@ impl Connection {
             let (mut answers, window) = going?;
             match window.next_answer(&mut answers).await {
                 Ok(Some(answer)) => {
-                    let answer = answer.map_err(|error| this.malformed(&error));
+                    let answer = this.checked(answer);
                     let going_on = matches!(answer, Ok(Ok(_)));
                     Some((answer, going_on.then_some((answers, window))))
                 }
@@ -230,6 +264,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        self.rollbacks.admit_candidate(rpc.last_log_id).map_err(|why| NetworkError::new(&why))?;
         self.link.greet(option.hard_ttl());
         let message = wire::from_vote_request(&rpc);
         let answer = call(option.soft_ttl(), self.link.control.vote(message)).await;
@@ -246,6 +281,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        self.rollbacks.admit_candidate(rpc.last_log_id).map_err(|why| NetworkError::new(&why))?;
         self.link.greet(option.hard_ttl());
         let message = wire::from_vote_request(&rpc);
         let answer = call(option.soft_ttl(), self.link.control.pre_vote(message)).await;
@@ -274,6 +310,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let transfer = self.transfers.begin(self.target, last_index);
+        // Raft tries a member that is down ten times a second: the snapshot is not opened for that.
+        let greeted = call(ANSWER_TIMEOUT, self.link.bulk.greet(pb::GreetRequest {})).await;
+        greeted.map_err(|status| self.failed(&status))?;
         let meta = encode(&snapshot.meta)
             .map_err(|error| self.failed(&Status::internal(error.to_string())))?;
         let head = pb::SnapshotHead { vote: Some(wire::from_vote(&vote)), meta };
@@ -289,6 +330,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         self.metrics.peers.snapshot_sent(self.target, started.elapsed(), answer.is_ok());
         let answer = answer.map_err(|status| self.failed(&status))?;
         let vote = wire::to_vote(answer.vote).map_err(|error| self.malformed(&error))?;
+        transfer.installed();
         Ok(SnapshotResponse::new(vote))
     }
 

@@ -12,10 +12,10 @@ use openraft::entry::EntryPayload;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use openraft::{ChangeMembers, Instant as _, Membership, ServerState};
+use openraft::{ChangeMembers, Instant as _, Membership, RaftMetrics, ServerState};
 
 use super::Raft;
-use super::types::{LogId, Peer};
+use super::types::{LogId, Peer, TypeConfig};
 
 /// The members of Raft at one moment, and how they do.
 #[derive(Clone, Debug, Default)]
@@ -62,8 +62,10 @@ pub(crate) enum RosterError {
 impl Roster {
     /// What Raft says right now.
     pub(crate) fn look(raft: &Raft) -> Self {
-        let metrics = raft.metrics();
-        let seen = metrics.borrow_watched();
+        Self::of(&raft.metrics().borrow_watched())
+    }
+
+    pub(super) fn of(seen: &RaftMetrics<TypeConfig>) -> Self {
         let membership = seen.membership_config.membership();
         let is_uniform = membership.get_joint_config().len() == 1;
         let committed = seen.committed_membership_config.log_id();

@@ -63,11 +63,23 @@ fn what_the_only_voter_has_written_is_decided_and_no_more() {
         let entry = types::to_disk(types::Entry { log_id, payload }).unwrap();
         let _writes = wal.append(vec![entry], Box::new(|_| {})).unwrap();
     }
-    let decided = |member| applier::decided(&wal, 0, false, member).unwrap();
+    let decided = |member| replay::decided(&wal, 0, false, member).unwrap();
     assert_eq!(decided(1), 1, "the second one may not have the rest");
     assert_eq!(decided(2), 0, "it only learnt");
     wal.save_committed(kijabi_disk::wal::LogId { term: 1, index: 3 }).unwrap();
     assert_eq!((decided(1), decided(2)), (3, 3));
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+#[should_panic(expected = "Apply1 violated: the state is at entry 0, its applied index is 1")]
+async fn an_applied_index_without_its_state_is_noticed() {
+    use openraft::storage::RaftStateMachine as _;
+    let (_dir, _log, mut applier) = Builder.build().await.unwrap();
+    let mut batch = kijabi_machine::state::StateBatch::default();
+    seed::rows(&BTreeMap::from([(1, Peer::default())]), &mut batch).unwrap();
+    applier.state().write(&batch).unwrap();
+    let _ = applier.applied_state().await;
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ mod form;
 mod journal;
 pub mod lines;
 mod output;
+mod repeats;
 mod rotate;
 mod sample;
 mod units;
@@ -22,7 +23,17 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::config::{Config, Notice};
 use form::{Form, SETTINGS};
 use output::Outputs;
+pub use repeats::Repeats;
 use sample::Sampler;
+
+/// The parts of openraft that warn of each failed request, many times a second while a member is
+/// down. `cluster/quorum.rs` reports that state instead.
+pub const RAFT_RETRIES: [&str; 4] = [
+    "openraft::core::heartbeat",
+    "openraft::core::raft_core",
+    "openraft::engine::handler::replication_handler",
+    "openraft::replication",
+];
 
 /// Why log lines cannot go where they should.
 #[derive(Debug, thiserror::Error)]
@@ -60,10 +71,12 @@ fn filter(level: &str) -> Targets {
     };
     // openraft tells every step at `info`; its steps are our `debug`.
     let steps = if level == LevelFilter::DEBUG { level } else { level.min(LevelFilter::WARN) };
+    let retries = if level == LevelFilter::DEBUG { level } else { LevelFilter::ERROR };
     let narrators = level.min(LevelFilter::WARN);
     Targets::new()
         .with_default(level)
         .with_target("openraft", steps)
+        .with_targets(RAFT_RETRIES.map(|target| (target, retries)))
         // It warns when nobody waits for an answer any more. Here nobody does once the entry is
         // applied, which is known a moment earlier.
         .with_target("openraft::raft::responder", level.min(LevelFilter::ERROR))
@@ -108,6 +121,8 @@ mod tests {
         assert!(!filter("info").would_enable("openraft::core", &Level::INFO));
         assert!(filter("debug").would_enable("openraft::core", &Level::DEBUG));
         assert!(!filter("info").would_enable("openraft::raft::responder", &Level::WARN));
+        assert!(!filter("info").would_enable("openraft::core::heartbeat::worker", &Level::WARN));
+        assert!(filter("info").would_enable("openraft::core::raft_core", &Level::ERROR));
         assert!(!filter("debug").would_enable("h2::proto", &Level::DEBUG));
     }
 }

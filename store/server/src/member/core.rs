@@ -55,7 +55,7 @@ impl Core {
             peers,
             remote,
             metrics,
-            awaited,
+            network,
             is_new,
             ..
         } = opened;
@@ -74,7 +74,8 @@ impl Core {
             identity,
             log: LogStore::new(wal.clone()),
             applier: applier.clone(),
-            awaited,
+            awaited: network.awaited,
+            rollbacks: network.rollbacks,
             store: store.clone(),
             contact,
             streams,
@@ -156,6 +157,9 @@ fn run_store(
     tasks::spawn_until("database-size", halt.clone(), measuring);
     let bounding = drivers::bound_log(raft.clone(), Arc::clone(metrics));
     tasks::spawn_until("log-size", halt.clone(), bounding);
+    let (transfers, keep) = (opened.network.transfers.clone(), config.snapshot_catch_up_entries);
+    let purging = consensus::purge::run(raft.clone(), transfers, applier.watch_snapshots(), keep);
+    tasks::spawn_until("purge", halt.clone(), purging);
     let forgetting = drivers::forget_unused(Arc::clone(hub), opened.wal.clone(), applier.clone());
     tasks::spawn_until("memory", halt.clone(), forgetting);
     drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());

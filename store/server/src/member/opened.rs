@@ -24,7 +24,7 @@ use crate::apply_hooks::ApplyHooks;
 use crate::cluster::remote::Remote;
 use crate::cluster::{force, join};
 use crate::config::{Config, ETCD_VERSION};
-use crate::consensus::{self, Applier, Awaited, Grants, LogStore, Network, Raft, RaftParts};
+use crate::consensus::{self, Applier, LogStore, Network, Raft, RaftParts};
 use crate::crew::RunningCrew;
 use crate::identity::{self, Identity};
 use crate::logging::lines;
@@ -52,8 +52,8 @@ pub(super) struct Opened {
     pub(super) peers: Peers,
     pub(super) remote: Remote,
     pub(super) metrics: Arc<Metrics>,
-    /// Which commits other members wait for.
-    pub(super) awaited: Awaited,
+    /// What Raft's connections share with the rest of the member.
+    pub(super) network: Network,
     pub(super) started: Instant,
     /// The cluster begins with this start.
     pub(super) is_new: bool,
@@ -104,16 +104,13 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     if config.force_new_cluster {
         force::begin_anew(&wal, &applier, &config, identity.member_id).await?;
     }
-    let grants = Grants::new(log.clone());
-    let awaited = Awaited::default();
-    let network = Network {
-        peers: peers.clone(),
-        metrics: Arc::clone(&metrics),
-        grants,
-        log: log.clone(),
-        awaited: awaited.clone(),
+    let network = Network::new(peers.clone(), Arc::clone(&metrics), log.clone());
+    let parts = RaftParts {
+        member_id: identity.member_id,
+        network: network.clone(),
+        log,
+        applier: applier.clone(),
     };
-    let parts = RaftParts { member_id: identity.member_id, network, log, applier: applier.clone() };
     let raft = consensus::start(crew.spawner(), &config, parts, members).await?;
     let opened = Opened {
         config,
@@ -129,7 +126,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         peers,
         remote: Remote::new(identity.cluster_id, dial, patience),
         metrics,
-        awaited,
+        network,
         started,
         is_new,
     };

@@ -24,8 +24,8 @@ use crate::serve::words;
 #[derive(Clone)]
 pub(crate) struct Activity {
     links: Arc<Mutex<BTreeMap<u64, Connected>>>,
-    /// When it was last logged that a member cannot be reached.
-    complaints: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    /// When it was last logged that a member cannot be reached, and the pause after that.
+    complaints: Arc<Mutex<BTreeMap<u64, (Instant, Duration)>>>,
     metrics: Arc<Metrics>,
 }
 
@@ -37,8 +37,9 @@ struct Connected {
     answers: bool,
 }
 
-/// Between two log lines on one member that cannot be reached.
+/// Between two log lines on one member that cannot be reached: it doubles until the member answers.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(5);
+const COMPLAINT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 // === impl Activity ===
 
@@ -79,11 +80,12 @@ impl Activity {
         let now = clock::now();
         {
             let mut complaints = self.complaints.lock();
-            let last = complaints.get(&member_id);
-            if last.is_some_and(|last| now.duration_since(*last) < COMPLAINT_INTERVAL) {
-                return;
-            }
-            complaints.insert(member_id, now);
+            let pause = match complaints.get(&member_id) {
+                Some((last, pause)) if now.duration_since(*last) < *pause => return,
+                Some((_, pause)) => (*pause * 2).min(COMPLAINT_INTERVAL_MAX),
+                None => COMPLAINT_INTERVAL,
+            };
+            complaints.insert(member_id, (now, pause));
         }
         lines::peer_unhealthy(member_id, began.elapsed(), error);
     }
@@ -93,6 +95,7 @@ impl Activity {
         if let Some(connected) = links.get_mut(&member_id)
             && !std::mem::replace(&mut connected.answers, true)
         {
+            self.complaints.lock().remove(&member_id);
             lines::peer_active(member_id);
         }
     }

@@ -17,6 +17,11 @@ pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SENDER: &str = "x-server-from";
 /// The header with the id of the member that is meant.
 pub(crate) const TARGET: &str = "x-raft-to";
+/// The header with the version of the peer protocol that a request is written in; absent means 1.
+pub(crate) const VERSION_HEADER: &str = "x-kijabi-peer-version";
+/// The version that this build speaks. It goes up only with a change that older builds would
+/// misread; a field that they may ignore needs none.
+pub(crate) const VERSION: u32 = 1;
 
 /// Why a request from another member was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +38,25 @@ pub(crate) enum Refusal {
     /// The sender is not a member of this cluster.
     #[error("the sender is not a member of the cluster")]
     NotAMember,
+    /// It is in a version of the protocol that this build does not know.
+    #[error(
+        "the sender speaks version {0} of the peer protocol, the receiver only version {VERSION}: \
+         upgrade the receiver"
+    )]
+    Newer(u32),
+    /// Its version is no number.
+    #[error("the version of the peer protocol is not a number")]
+    BadVersion,
+}
+
+/// Refuses a request in a newer version of the protocol.
+pub(crate) fn check_version(headers: &HeaderMap) -> Result<(), Refusal> {
+    let Some(value) = headers.get(VERSION_HEADER) else { return Ok(()) };
+    match value.to_str().ok().and_then(|text| text.parse().ok()) {
+        Some(0) | None => Err(Refusal::BadVersion),
+        Some(newer) if newer > VERSION => Err(Refusal::Newer(newer)),
+        Some(_) => Ok(()),
+    }
 }
 
 /// Checks who sends what to whom; returns the sender. With `may_be_news` it need not be a member yet
@@ -43,6 +67,7 @@ pub(crate) fn admit(
     may_be_news: bool,
     is_member: impl Fn(u64) -> bool,
 ) -> Result<u64, Refusal> {
+    check_version(headers)?;
     if id(headers, CLUSTER_ID) != Some(identity.cluster_id) {
         return Err(Refusal::OtherCluster);
     }
@@ -65,6 +90,21 @@ fn id(headers: &HeaderMap, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_newer_version_is_refused_and_none_is_the_first() {
+        let checked = |version: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(VERSION_HEADER, version.parse().unwrap());
+            check_version(&headers)
+        };
+        assert_eq!(check_version(&HeaderMap::new()), Ok(()));
+        assert_eq!(checked("1"), Ok(()));
+        assert_eq!(checked("2"), Err(Refusal::Newer(2)));
+        for bad in ["", "0", "-1", "1.0", "99999999999"] {
+            assert_eq!(checked(bad), Err(Refusal::BadVersion), "{bad}");
+        }
+    }
 
     #[test]
     fn only_members_of_this_cluster_reach_this_member() {

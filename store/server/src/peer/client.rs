@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::activity::Activity;
-use super::admit::{CLUSTER_ID, SENDER, TARGET};
+use super::admit::{CLUSTER_ID, SENDER, TARGET, VERSION, VERSION_HEADER};
 use super::connect::{self, Addresses, Dial, Patience};
 use super::forward::Forwarder;
 use super::wire;
@@ -78,8 +78,14 @@ impl tonic::service::Interceptor for Named {
         metadata.insert(CLUSTER_ID, self.cluster.clone());
         metadata.insert(SENDER, self.sender.clone());
         metadata.insert(TARGET, self.target.clone());
-        Ok(request)
+        Ok(versioned(request))
     }
+}
+
+/// Adds the version of the peer protocol.
+pub(crate) fn versioned<T>(mut request: Request<T>) -> Request<T> {
+    request.metadata_mut().insert(VERSION_HEADER, VERSION.into());
+    request
 }
 
 // === impl Peers ===
@@ -190,7 +196,7 @@ impl Link {
     /// Who the members are, as that member knows them.
     pub(crate) async fn members(&self, limit: Duration) -> Result<MembersResponse, Status> {
         let mut client = self.membership.clone();
-        call(limit, client.members(within(MembersRequest::default(), limit))).await
+        call(limit, client.members(versioned(within(MembersRequest::default(), limit)))).await
     }
 
     pub(crate) async fn read_index(&self, limit: Duration) -> Result<u64, Status> {
@@ -221,6 +227,12 @@ impl Link {
             // Whoever needs the connection next meets the same error, and says so.
             let _ = call(limit, client.greet(pb::GreetRequest {})).await;
         });
+    }
+
+    /// Whether the member answers and accepts this one.
+    pub(crate) async fn ping(&self, limit: Duration) -> Result<(), Status> {
+        let mut client = self.control.clone();
+        call(limit, client.greet(pb::GreetRequest {})).await.map(drop)
     }
 
     /// Whether the leader of this vote is gone, as that member sees it.

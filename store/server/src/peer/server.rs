@@ -19,6 +19,7 @@ use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::snapshot_part::Part;
+use openraft::raft::StreamAppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, Snapshot};
 use prometheus::IntCounter;
@@ -36,11 +37,12 @@ use super::streams::Streams;
 use super::vouch::Vouchers;
 use super::wire::{self, Malformed};
 use crate::consensus::types::{SnapshotMeta, decode};
-use crate::consensus::{Applier, Awaited, LogStore, Raft};
+use crate::consensus::{Applier, Awaited, LogStore, Raft, Rollbacks};
 use crate::demise::Demise;
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
+use crate::logging::Repeats;
 use crate::metrics::Metrics;
 use crate::metrics::peers::Traffic;
 use crate::serve::Grpc;
@@ -61,6 +63,7 @@ pub(crate) struct PeerPortParts {
     pub(crate) log: LogStore,
     pub(crate) applier: Applier,
     pub(crate) awaited: Awaited,
+    pub(crate) rollbacks: Rollbacks,
     pub(crate) store: Store,
     pub(crate) contact: Contact,
     pub(crate) streams: Streams,
@@ -79,6 +82,7 @@ struct Inner {
     receiving: Semaphore,
     /// One state goes out at a time to a member that has lost its own.
     sending: Arc<Semaphore>,
+    refusals: Repeats<std::mem::Discriminant<Refusal>>,
 }
 
 /// The sender, as the headers name it.
@@ -99,6 +103,7 @@ impl PeerPort {
             taker,
             receiving: Semaphore::new(1),
             sending: Arc::new(Semaphore::new(1)),
+            refusals: Repeats::default(),
         }))
     }
 
@@ -142,7 +147,9 @@ impl PeerPort {
                 response.map(|body| tonic::body::Body::new(body.map_frame(counted(sent))))
             }
             Err(refusal) => {
-                tracing::warn!(%refusal, "a request on the peer URL was refused");
+                if let Some(omitted) = self.0.refusals.admit(std::mem::discriminant(&refusal)) {
+                    tracing::warn!(%refusal, omitted, "a request on the peer URL was refused");
+                }
                 refused(refusal).into_http()
             }
         }
@@ -224,8 +231,10 @@ impl Peer for PeerPort {
         let previous = beat.prev_log_id;
         let answer = self.0.raft.append_entries(beat).await.map_err(stopped)?;
         let answer = answer.into_stream_result(previous, previous);
-        if answer.is_ok() {
-            self.0.parts.contact.heard(leader);
+        match &answer {
+            Ok(_) => self.0.parts.contact.heard(leader),
+            Err(StreamAppendError::Conflict(entry)) => self.0.parts.rollbacks.lost(*entry),
+            Err(StreamAppendError::HigherVote(_)) => {}
         }
         Ok(Response::new(wire::from_appended(&answer)))
     }
@@ -237,6 +246,7 @@ impl Peer for PeerPort {
         let candidate = sender(&request)?;
         let asked = wire::to_vote_request(request.into_inner())?;
         check_vote(&asked.vote, candidate)?;
+        self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
         let term = asked.vote.leader_id.term;
         let before = self.0.parts.log.last_before(term);
         let mut answer = self.0.raft.vote(asked).await.map_err(stopped)?;
@@ -256,6 +266,7 @@ impl Peer for PeerPort {
         let candidate = sender(&request)?;
         let asked = wire::to_vote_request(request.into_inner())?;
         check_vote(&asked.vote, candidate)?;
+        self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
         let answer = self.0.raft.pre_vote(asked).await.map_err(stopped)?;
         Ok(Response::new(wire::from_vote_response(&answer)))
     }

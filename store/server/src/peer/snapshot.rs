@@ -29,7 +29,7 @@ pub(crate) fn parts(
         if !send(Part::Head(head)) {
             return;
         }
-        let sent = snapshot.open().and_then(|state| {
+        let sent = snapshot.read().and_then(|state| {
             kijabi_disk::snapshot::send(&state, &mut |mut piece| {
                 while !piece.is_empty() {
                     let part = piece.split_to(piece.len().min(SNAPSHOT_PART_BYTES_MAX));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kijabi_base::tasks;
+use kijabi_proto::command::MembersResponse;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -46,8 +47,9 @@ impl Vouchers {
     /// knows.
     pub(super) async fn know(&self, sender: u64) -> bool {
         let known = Known::look(self.0.store.route().raft());
-        // One that joins knows nobody yet.
-        if known.members.is_empty() || known.members.contains(&sender) {
+        // A joiner replays the log from before it was added. The memberships it passes through are
+        // history: their members may be gone, and their addresses may be its own now.
+        if !known.members.contains(&self.0.store.member_id()) || known.members.contains(&sender) {
             return true;
         }
         if self.0.store.machine().read().is_member_removed(sender) {
@@ -69,7 +71,7 @@ impl Vouchers {
         let others = known.members.iter().filter(|id| **id != own);
         let asked = others.filter_map(|id| store.route().to(*id)).map(|link| async move {
             let answer = link.members(limit).await.ok()?;
-            Some(answer.members.iter().any(|member| member.id == sender))
+            verdict(&answer, store.header(0).cluster_id, own, sender)
         });
         let mut answers: FuturesUnordered<_> = asked.collect();
         let mut denied = false;
@@ -93,6 +95,13 @@ impl Vouchers {
     }
 }
 
+/// What an answer says of `sender`. Whoever listens at a former member's address now may belong to
+/// another cluster, or be a joiner that has not reached the entry that added `own`: it says nothing.
+fn verdict(answer: &MembersResponse, cluster_id: u64, own: u64, sender: u64) -> Option<bool> {
+    let lists = |id: u64| answer.members.iter().any(|member| member.id == id);
+    (answer.cluster_id == cluster_id && (lists(sender) || lists(own))).then(|| lists(sender))
+}
+
 // === impl Known ===
 
 impl Known {
@@ -111,7 +120,21 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_proto::etcdserverpb::Member;
+
     use super::*;
+
+    #[test]
+    fn only_a_member_of_this_cluster_that_knows_the_asker_can_deny() {
+        let said = |cluster_id, ids: &[u64]| {
+            let members = ids.iter().map(|id| Member { id: *id, ..Member::default() }).collect();
+            verdict(&MembersResponse { cluster_id, members, removed: false }, 0xc, 1, 9)
+        };
+        assert_eq!(said(0xc, &[1, 9]), Some(true));
+        assert_eq!(said(0xc, &[1, 2]), Some(false));
+        assert_eq!(said(0xc, &[7]), None, "it replays an old membership");
+        assert_eq!(said(0xd, &[1, 9]), None, "another cluster");
+    }
 
     #[test]
     fn only_who_is_not_needed_for_a_change_may_have_missed_one() {

@@ -21,6 +21,7 @@ mod membership;
 mod membership_etcdctl;
 mod membership_sequences;
 mod membership_states;
+mod rejoin;
 mod support;
 mod tls;
 mod watch_cluster;

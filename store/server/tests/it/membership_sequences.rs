@@ -1,7 +1,8 @@
 //! Random sequences of what operators do to members, while a client writes.
 //!
 //! As long as a majority of the voters runs, writes succeed, every member can be removed, and
-//! nothing that was acknowledged is lost. `KIJABI_MEMBERSHIP_SEEDS=100..200` runs other sequences
+//! nothing that was acknowledged is lost, and revisions never go back.
+//! `KIJABI_MEMBERSHIP_SEEDS=100..200` runs other sequences
 //! than the usual ones, and `KIJABI_MEMBERSHIP_LIMIT_MS=2000` fails if a write takes longer than
 //! that after a step: on a machine with nothing else to do.
 
@@ -9,19 +10,21 @@
 
 use crate::support;
 
-use std::net::TcpListener;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, MemberAddOptions};
 use futures::future::join_all;
-use kijabi_base::{clock, rng, tasks};
+use kijabi_base::clock;
 use kijabi_server::{Config, Member};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use support::growth::{Load, all_written, lenient, text};
+use support::process::{Process, copy_directory, quiet_port};
 use support::{Cluster, PATIENCE};
-use tokio::runtime::{Builder, Runtime};
 
 /// One for each number of first members.
 const SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
@@ -39,15 +42,6 @@ const PASSING: [&str; 7] =
 /// Between two tries.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// A member with threads of its own, so that it can end as if it had been killed.
-struct Process {
-    member: Member,
-    threads: Threads,
-}
-
-/// They end with this, without a wait.
-struct Threads(Option<Runtime>);
-
 /// One that was added, whether it runs or not.
 struct Node {
     config: Config,
@@ -57,6 +51,8 @@ struct Node {
     /// It has been ready once, so it counts for the quorum if it is no learner.
     has_served: bool,
     process: Option<Process>,
+    /// Its disk as it was when it first stopped.
+    old_disk: Option<PathBuf>,
 }
 
 /// What is done to a member, or to all.
@@ -73,6 +69,12 @@ enum Step {
     /// It is to lead, whether it runs or not.
     Lead(usize),
     KillAll,
+    /// It is removed, and an empty member with its name and address is added and started.
+    Replace(usize),
+    /// It is killed and started on its old disk.
+    RollBack(usize),
+    /// All are stopped, and it goes on alone with `--force-new-cluster`.
+    Force(usize),
 }
 
 /// The members that there are, and what has happened to them.
@@ -84,53 +86,13 @@ struct World {
     /// How many there have been.
     added: usize,
     load: Option<Load>,
+    /// What earlier loads were acknowledged.
+    acknowledged: BTreeSet<String>,
     /// Those that were removed while they ran: they end by themselves.
     leaving: Vec<Process>,
     history: Vec<String>,
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-// === impl Process ===
-
-impl Process {
-    async fn start(config: Config) -> Self {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let starting = runtime.spawn(Member::start(config));
-        let threads = Threads(Some(runtime));
-        Self { member: starting.await.unwrap().unwrap(), threads }
-    }
-
-    /// Runs something of the member's on its own threads, and ends them.
-    async fn end<T: Send + 'static>(
-        self,
-        last: impl AsyncFnOnce(&Member) -> T + Send + 'static,
-    ) -> T {
-        let Self { member, mut threads } = self;
-        let runtime = threads.0.take().expect("it runs");
-        let ending = tasks::blocking(move || {
-            let ended = runtime.block_on(last(&member));
-            // The member's files are closed when this returns.
-            drop(runtime);
-            ended
-        });
-        ending.await.unwrap()
-    }
-
-    async fn stop(self) {
-        self.end(async |member: &Member| member.shutdown().await).await;
-    }
-
-    /// Ends it wherever it is: nothing is handed over, flushed or said to anybody.
-    async fn kill(self) {
-        self.end(async |_: &Member| ()).await;
-    }
+    /// The revision of the last write after a step.
+    revision: Cell<i64>,
 }
 
 // === impl Node ===
@@ -162,7 +124,9 @@ impl World {
             nodes: Vec::new(),
             added: 0,
             load: None,
+            acknowledged: BTreeSet::new(),
             leaving: Vec::new(),
+            revision: Cell::new(0),
             history: vec![format!("{size} members")],
         };
         let configs: Vec<Config> = (0..size).map(|_| world.config()).collect();
@@ -176,7 +140,14 @@ impl World {
             let mut client = Client::connect(process.member.client_urls(), None).await.unwrap();
             let id = client.status().await.unwrap().header().unwrap().member_id();
             let process = Some(process);
-            world.nodes.push(Node { config, id, learns: false, has_served: true, process });
+            world.nodes.push(Node {
+                config,
+                id,
+                learns: false,
+                has_served: true,
+                process,
+                old_disk: None,
+            });
         }
         world.load = Some(Load::on(world.urls(), 1));
         world
@@ -213,6 +184,8 @@ impl World {
     /// What may be done now without endangering the majority.
     fn possible(&self) -> Vec<Step> {
         let mut steps = vec![Step::KillAll];
+        let survivor = self.nodes.iter().rposition(|node| node.votes() && node.runs());
+        steps.extend(survivor.map(Step::Force));
         if self.nodes.len() < MEMBERS_MAX {
             steps.push(Step::Add { learner: false });
             if !self.nodes.iter().any(|node| node.learns) {
@@ -232,7 +205,12 @@ impl World {
                 steps.push(Step::Promote(at));
             }
             if self.has_majority(at, true) {
-                steps.push(Step::Remove(at));
+                steps.extend([Step::Remove(at), Step::Replace(at)]);
+            }
+            // With a voter down, the leader may have nobody to confirm it.
+            let all_run = self.nodes.iter().all(|node| !node.votes() || node.runs());
+            if all_run && node.old_disk.is_some() && self.has_majority(at, false) {
+                steps.extend([Step::RollBack(at); 4]);
             }
         }
         steps
@@ -245,12 +223,21 @@ impl World {
             | Step::Stop(at)
             | Step::Kill(at)
             | Step::Remove(at)
+            | Step::Replace(at)
+            | Step::RollBack(at)
+            | Step::Force(at)
             | Step::Lead(at) => self.nodes[at].config.name.clone(),
             Step::Add { .. } | Step::KillAll => String::new(),
         };
         self.history.push(format!("{step:?} {who}"));
         match step {
-            Step::Add { learner } => self.add(learner).await,
+            Step::Add { learner } => {
+                let config = self.config();
+                self.add(config, learner).await;
+            }
+            Step::Replace(at) => self.replace(at).await,
+            Step::RollBack(at) => self.roll_back(at).await,
+            Step::Force(at) => self.force(at).await,
             Step::Start(at) => self.start(&[at]).await,
             Step::Promote(at) => {
                 let id = self.nodes[at].id;
@@ -260,7 +247,7 @@ impl World {
                 .await;
                 self.nodes[at].learns = false;
             }
-            Step::Stop(at) => self.nodes[at].process.take().unwrap().stop().await,
+            Step::Stop(at) => self.stop(at).await,
             Step::Kill(at) => self.nodes[at].process.take().unwrap().kill().await,
             Step::Remove(at) => self.remove(at).await,
             Step::Lead(at) => {
@@ -282,8 +269,62 @@ impl World {
         self.load.as_ref().unwrap().follow_urls(self.urls());
     }
 
-    async fn add(&mut self, learner: bool) {
-        let mut config = self.config();
+    /// Waits until each voter that runs has all that was acknowledged.
+    async fn settle(&self) {
+        for turn in 0..self.nodes.len() {
+            let reads = || async { self.client(turn).await.get("after", None).await.is_ok() };
+            support::eventually("a linearizable read", reads).await;
+        }
+    }
+
+    async fn stop(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        node.process.take().unwrap().stop().await;
+        if node.old_disk.is_none() {
+            let copy = self.dir.path().join(format!("copy{}", self.history.len()));
+            copy_directory(&node.config.data_dir, &copy);
+            node.old_disk = Some(copy);
+        }
+    }
+
+    async fn replace(&mut self, at: usize) {
+        let mut config = self.nodes[at].config.clone();
+        let runs = self.nodes[at].runs();
+        self.remove(at).await;
+        if runs {
+            self.leaving.pop().unwrap().kill().await;
+        }
+        config.data_dir = self.config().data_dir;
+        self.settle().await;
+        self.add(config, false).await;
+        self.settle().await;
+        self.start(&[self.nodes.len() - 1]).await;
+    }
+
+    async fn roll_back(&mut self, at: usize) {
+        if let Some(process) = self.nodes[at].process.take() {
+            process.kill().await;
+        }
+        // Once the others have committed this, no entry depends on the disk that is lost.
+        self.write().await;
+        let node = &mut self.nodes[at];
+        node.config.data_dir = node.old_disk.take().unwrap();
+        self.start(&[at]).await;
+    }
+
+    async fn force(&mut self, at: usize) {
+        self.acknowledged.extend(self.load.take().unwrap().end().await);
+        self.settle().await;
+        let processes = self.nodes.iter_mut().filter_map(|node| node.process.take());
+        join_all(processes.chain(self.leaving.drain(..)).map(Process::kill)).await;
+        let mut node = self.nodes.swap_remove(at);
+        let config = Config { force_new_cluster: true, ..node.config.clone() };
+        (node.process, node.old_disk) = (Some(Process::start(config).await), None);
+        self.nodes = vec![node];
+        self.load = Some(Load::on(self.urls(), 1));
+    }
+
+    async fn add(&mut self, mut config: Config, learner: bool) {
         config.initial_cluster_existing = true;
         let url = config.listen_peer_urls[0].clone();
         let options = MemberAddOptions::new();
@@ -293,7 +334,8 @@ impl World {
         })
         .await;
         let id = self.id_at(&url).await;
-        let node = Node { config, id, learns: learner, has_served: false, process: None };
+        let node =
+            Node { config, id, learns: learner, has_served: false, process: None, old_disk: None };
         self.nodes.push(node);
     }
 
@@ -371,7 +413,9 @@ impl World {
     async fn write(&self) -> Duration {
         let begun = clock::now();
         self.change("never", async |mut client| {
-            client.put("after", "a step", None).await.map(drop)
+            let revision = client.put("after", "a step", None).await?.header().unwrap().revision();
+            assert!(revision > self.revision.replace(revision), "the revision went back");
+            Ok(())
         })
         .await;
         begun.elapsed()
@@ -388,7 +432,8 @@ impl World {
             self.take(Step::Remove(next.expect("one can be removed"))).await;
             self.write().await;
         }
-        let acknowledged = self.load.take().unwrap().end().await;
+        let mut acknowledged = self.load.take().unwrap().end().await;
+        acknowledged.append(&mut self.acknowledged);
         let there = all_written(self.client(0).await).await;
         let lost = acknowledged.difference(&there).count();
         assert_eq!(lost, 0, "of {} writes", acknowledged.len());
@@ -404,7 +449,11 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("seed {}: {:#?}", self.seed, self.history);
+            let (seed, end) = (self.seed, self.seed + 1);
+            eprintln!("seed {seed}: {:#?}", self.history);
+            eprintln!(
+                "replay: KIJABI_MEMBERSHIP_SEEDS={seed}..{end} cargo test -p kijabi-server --test it membership_sequences"
+            );
         }
     }
 }
@@ -412,17 +461,6 @@ impl Drop for World {
 fn initial_cluster<'a>(configs: impl Iterator<Item = &'a Config>) -> String {
     let pairs = configs.map(|config| format!("{}={}", config.name, config.listen_peer_urls[0]));
     pairs.collect::<Vec<_>>().join(",")
-}
-
-/// A port below those that the system gives to clients: one of their connections might sit on it
-/// while a member is down.
-fn quiet_port() -> u16 {
-    loop {
-        let port = 12_000 + rng::below(18_000) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 async fn run(seed: u64) {

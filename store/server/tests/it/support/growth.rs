@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, GetOptions, MemberAddOptions};
@@ -104,7 +104,12 @@ impl Load {
     pub fn on(urls: Vec<String>, count: usize) -> Self {
         let urls = Arc::new(Mutex::new(urls));
         let stop = Arc::new(AtomicBool::new(false));
-        let writer = |writer| tasks::spawn("test", write(writer, urls.clone(), stop.clone()));
+        // No two loads write the same key.
+        static WRITERS: AtomicUsize = AtomicUsize::new(0);
+        let writer = |_| {
+            let writer = WRITERS.fetch_add(1, Ordering::Relaxed);
+            tasks::spawn("test", write(writer, urls.clone(), stop.clone()))
+        };
         let writers = (0..count).map(writer).collect();
         Self { urls, stop, writers }
     }

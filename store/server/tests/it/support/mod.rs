@@ -9,6 +9,7 @@
 
 pub(crate) mod authority;
 pub(crate) mod growth;
+pub(crate) mod process;
 pub(crate) mod raw;
 pub(crate) mod secure;
 

@@ -1,0 +1,44 @@
+//! How RocksDB is set up for the state.
+
+use kijabi_base::limits;
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Env, Options};
+
+/// Bytes of a file that have not begun their way to the disk.
+const SYNC_BYTES: u64 = 1 << 20;
+
+pub(super) fn database_options() -> Result<Options, rocksdb::Error> {
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    // RocksDB's own log is off, so all tables must reach the disk together (APPLY-1).
+    options.set_atomic_flush(true);
+    options.set_db_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
+    options.set_max_background_jobs(2);
+    // A large file does not wait for the disk as a whole, and the log with it.
+    options.set_bytes_per_sync(SYNC_BYTES);
+    options.set_keep_log_file_num(2);
+    options.set_max_log_file_size(1 << 20);
+    options.set_stats_dump_period_sec(0);
+    options.set_max_open_files(512);
+    options.set_paranoid_checks(true);
+    // Compactions, which wait for nobody, leave the processor to those for whom somebody waits.
+    let mut env = Env::new()?;
+    env.lower_thread_pool_cpu_priority();
+    options.set_env(&env);
+    Ok(options)
+}
+
+pub(super) fn family_options(cache: &Cache) -> Options {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(cache);
+    blocks.set_bloom_filter(10.0, false);
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
+    options.set_max_write_buffer_number(3);
+    options.set_level_compaction_dynamic_level_bytes(true);
+    options
+}
