@@ -247,7 +247,8 @@ impl Writer {
     }
 }
 
-#[cfg(all(test, debug_assertions))]
+#[cfg(test)]
+#[cfg(debug_assertions)]
 mod tests {
     use std::path::Path;
 
