@@ -23,7 +23,7 @@ use crate::authz::view::{self, Policy};
 use crate::authz::{Authorizer, defaults};
 use crate::bootstrap::Bootstrap;
 use crate::certificates::Certificates;
-use crate::config::Config;
+use crate::config::{ClusterDefaults, Config};
 use crate::configuration::BadConfiguration;
 use crate::connect::Connections;
 use crate::definitions::Definitions;
@@ -214,7 +214,7 @@ impl Backend {
     ) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
         let registry = Registry::new(store_client(config, shutdown)?, shutdown.child())?;
-        let policy = policy_of(&registry);
+        let policy = policy_of(config, &registry);
         let policies = config.admission.policies()?;
         for (group, plural, view) in policies.views() {
             registry.keep(group, plural, view);
@@ -271,8 +271,11 @@ impl Backend {
 }
 
 /// Roles and bindings, kept up to date.
-fn policy_of(registry: &Registry) -> Arc<Policy> {
+fn policy_of(config: &Config, registry: &Registry) -> Arc<Policy> {
     let policy = Policy::new(view::KINDS.len());
+    if config.cluster_defaults == ClusterDefaults::Never {
+        policy.forget_extras();
+    }
     for plural in view::KINDS {
         registry.keep(defaults::GROUP, plural, policy.view_of(plural));
     }

@@ -124,6 +124,10 @@ impl Authorizer {
         let (mut reasons, mut failure) = (Vec::new(), None);
         for mode in &*self.modes {
             let decision = match (mode, &self.webhook) {
+                // The path of `cluster-info` takes strangers even where anonymous requests are off.
+                (Mode::AlwaysAllow, _) if user.is_anonymous() && info.is_resource => {
+                    Decision::No(String::new())
+                }
                 (Mode::AlwaysAllow, _) => Decision::Allow,
                 (Mode::AlwaysDeny, _) => Decision::No("Everything is forbidden.".into()),
                 (Mode::Node, _) => self.decide_for_node(user, &asked, info).await?,

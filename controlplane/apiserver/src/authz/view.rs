@@ -92,6 +92,19 @@ impl Policy {
         Arc::new(Self { state: RwLock::new(state), awaited: watch::Sender::new(awaited), of_nodes })
     }
 
+    /// Takes out the built-in objects that a bare server never creates; they would stay in force unseen.
+    pub(crate) fn forget_extras(&self) {
+        let mut state = self.state.write();
+        for object in defaults::objects().into_iter().filter(defaults::is_extra) {
+            let place = place_of(&object);
+            if object["roleRef"].is_object() {
+                state.unbind(&place);
+            } else {
+                state.roles.remove(&place);
+            }
+        }
+    }
+
     /// What keeps this up to date with the cache of a kind.
     pub(crate) fn view_of(self: &Arc<Self>, plural: &'static str) -> Arc<dyn View> {
         Arc::new(Part { policy: self.clone(), plural })

@@ -38,6 +38,8 @@ async fn a_bare_server_creates_nothing_of_its_own() {
         assert_eq!(admin.get(path).await.0, 404, "{path}");
     }
     assert_eq!(admin.get(&format!("{ROLES}/system:node")).await.0, 200);
+    let of_kubeadm = cluster.client("bob", Some("kubeadm:cluster-admins"));
+    assert_eq!(of_kubeadm.get(ROLES).await.0, 403, "a binding that is not there gives nothing");
     let slis = admin.get("/metrics/slis").await.1;
     let line = r#"kubernetes_healthcheck{name="etcd",type="readyz"} 1"#;
     assert!(slis.as_str().unwrap().contains(line), "{slis}");

@@ -71,6 +71,8 @@ async fn a_given_client_ca_replaces_the_servers_own() {
         let client = Client::new(&server, Some(&pki.client("anybody", None).unwrap()));
         assert_eq!(client.get(DEFAULT).await.0, code);
     }
+    let open = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+    assert_eq!(Client::new(&server, None).send("DELETE", open, None).await.0, 403);
     given.tls.serving = Some((folder.path().join("apiserver.crt"), folder.path().join("ca.key")));
     let error = ApiServer::start(given).await.unwrap_err().to_string();
     assert!(error.contains("ca.key: it is not the key of"), "{error}");
