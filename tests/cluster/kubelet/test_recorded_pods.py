@@ -14,7 +14,8 @@ from kubelet.known import differences
 RECORDED = session.read_answers()
 SAMPLE = """
 liveness-onfailure-0 startup-onfailure-0 liveness-never-0 liveness-absent-program liveness-absent-port
-update-nested nested-in-projected nested-over-key token-below-secret ready-https-v1-tls12 ready-https-v1-tls13
+update-nested nested-in-projected nested-over-key volume-token-below-secret
+ready-https-v1-tls12 ready-https-v1-tls13
 ready-http-space volume-secret-group volume-empty-sub-path volume-memory-size-of-limit volume-item-path-slashes
 volume-unused-absent volume-projected-many volume-downward-annotations env-secret-binary env-references
 dns-empty-value dns-duplicates dns-many-servers hosts-fqdn-too-long hosts-override-subdomain
