@@ -63,19 +63,23 @@ fn as_cluster(pid: i32) -> Option<Pid> {
 pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
     let Some(pid) = running(data) else { return Ok(()) };
     let _ = rustix::process::kill_process(pid, Signal::TERM);
-    let deadline = clock::now() + STOP_MAX;
-    while running(data) == Some(pid) && rustix::process::test_kill_process(pid).is_ok() {
-        if clock::now() >= deadline {
-            tracing::warn!("the cluster did not stop in time and is killed");
-            rustix::process::kill_process(pid, Signal::KILL).context("cannot kill the cluster")?;
-            // Its locks are free only once it has ended.
-            let killed = clock::now();
-            while running(data) == Some(pid) && killed.elapsed() < STOP_MAX {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            break;
+    if !ends_in_time(pid).await {
+        tracing::warn!("the cluster did not stop in time and is killed");
+        rustix::process::kill_process(pid, Signal::KILL).context("cannot kill the cluster")?;
+        anyhow::ensure!(ends_in_time(pid).await, "the cluster's process does not end");
+    }
+    Ok(())
+}
+
+/// Waits until a process has released its locks and ports. It loses its command line before that.
+async fn ends_in_time(pid: Pid) -> bool {
+    let (path, start) = (format!("/proc/{}/status", pid.as_raw_nonzero()), clock::now());
+    while start.elapsed() < STOP_MAX {
+        let Ok(status) = std::fs::read_to_string(&path) else { return true };
+        if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
+            return true;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    Ok(())
+    false
 }
