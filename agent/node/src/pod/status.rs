@@ -175,11 +175,10 @@ fn container(
             // An init container that did its work counts as ready.
             status.ready = latest.exit_code == 0 && is_plain_init;
             // Only what will be started again waits; any other end is the last word.
-            let restarts = !context.stopping && is_followed(view, wanted, latest);
-            match context.waiting.get(&wanted.name).filter(|_| restarts) {
+            match awaited_restart(view, context, wanted, latest) {
                 Some(why) => {
                     status.last_state = Some(state);
-                    status.state = Some(waiting(why.clone()));
+                    status.state = Some(waiting(why));
                 }
                 None => status.state = Some(state),
             }
@@ -191,9 +190,21 @@ fn container(
     status
 }
 
-/// Whether another run follows one that has ended.
-fn is_followed(view: View<'_>, wanted: &Wanted, run: &Container) -> bool {
-    view.local.to_restart.contains(&run.id) || runs_again(view.pod, wanted, run.exit_code)
+/// Why a container whose run has ended is shown as waiting, if it is.
+fn awaited_restart(
+    view: View<'_>,
+    context: Context<'_>,
+    wanted: &Wanted,
+    run: &Container,
+) -> Option<Waiting> {
+    if context.stopping {
+        return None;
+    }
+    if runs_again(view.pod, wanted, run.exit_code) {
+        return context.waiting.get(&wanted.name).cloned();
+    }
+    // Once shown as terminated with this exit code, the API server would not let it run again.
+    view.local.to_restart.contains(&run.id).then(|| default_waiting(view, context, wanted))
 }
 
 /// The last known status of a container the runtime no longer knows.

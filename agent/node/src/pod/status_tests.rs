@@ -261,3 +261,13 @@ fn an_ephemeral_container_has_a_status_of_its_own() {
         assert_eq!(shown[0]["ready"], false);
     }
 }
+
+#[test]
+fn a_container_that_a_probe_killed_is_never_shown_as_completed() {
+    let local = Local { to_restart: ["a0-0".to_owned()].into(), ..Local::default() };
+    let status = computed(&pod("OnFailure", 0, 1), "a0=exit0", &BTreeMap::new(), &local);
+    assert_eq!(status.phase.as_deref(), Some("Running"));
+    let it = &status.container_statuses.unwrap()[0];
+    assert!(it.state.clone().unwrap().waiting.is_some());
+    assert_eq!(it.last_state.clone().unwrap().terminated.unwrap().exit_code, 0);
+}

@@ -94,7 +94,7 @@ def is_initializing(pod: Json, _: list[str]) -> bool:
 UP = {
     "startupProbe": sh("until test -f /v/up; do sleep 0.2; done") | {"periodSeconds": 1, "timeoutSeconds": 20}
 }
-NEVER = sh("false") | {"periodSeconds": 1, "failureThreshold": 1000}
+NEVER = sh("false") | {"periodSeconds": 1, "timeoutSeconds": 20, "failureThreshold": 1000}
 for name, containers, fields in [
     ("order", [init("echo 1 >>/v/f", "one"), init("echo 2 >>/v/f", "two")], {"script": "cat /v/f"}),
     ("then-running", [init("true")], {"script": IDLE, "until": ready}),
