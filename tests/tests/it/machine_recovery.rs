@@ -136,7 +136,7 @@ pub(super) fn a_worker_follows_its_address(lab: &Lab) {
         line.trim_start_matches("kijabi")
     );
     let plan = try_to(lab, WORKER, &format!("{join} --dry-run")).unwrap();
-    assert!(plan.contains("node-ip: 192.168.1.102"), "{plan}");
+    assert!(plan.contains(r#"node-ip: "192.168.1.102""#), "{plan}");
     assert!(try_to(lab, WORKER, "status").unwrap_err().contains("not initialized"));
     try_to(lab, WORKER, &join).unwrap();
     let node = lab.kubectl(FIRST, "get nodes -l disk=ssd -o jsonpath={..taints[*].key}").unwrap();
