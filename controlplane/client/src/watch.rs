@@ -92,8 +92,13 @@ pub(crate) fn map<A, B>(event: Event<A>, with: impl FnOnce(A) -> B) -> Event<B> 
 }
 
 fn is_decode_error(error: &Error) -> bool {
-    use kube::Error::SerdeError;
-    matches!(error, Error::InitialListFailed(SerdeError(_)) | Error::WatchFailed(SerdeError(_)))
+    use kube::Error::{Api, SerdeError};
+    match error {
+        Error::InitialListFailed(SerdeError(_)) | Error::WatchFailed(SerdeError(_)) => true,
+        // kube reads an event that it cannot decode as a Status, all of whose fields are optional.
+        Error::WatchFailed(Api(status)) => status.code == 0,
+        _ => false,
+    }
 }
 
 fn decode<K: DeserializeOwned>(name: &str, (identity, text): Text) -> Decoded<K> {
