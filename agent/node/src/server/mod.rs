@@ -48,6 +48,9 @@ use crate::{Error, ServerConfig, components, time};
 
 /// Pieces of a log on their way to a client.
 const LOG_PIECES_MAX: usize = 64;
+/// How long a followed log believes the pod's status that its container runs. Many followers would
+/// overload the runtime if each kept asking it, but the status lags while the pod's worker is busy.
+const STATUS_TRUSTED_FOR: std::time::Duration = std::time::Duration::from_secs(30);
 
 type Body = BoxBody<Bytes, Infallible>;
 
@@ -270,12 +273,33 @@ async fn container_logs(
     let folder = volumes.log_folder(namespace, pod, &uid);
     let path = folder.join(container).join(format!("{}.log", run.attempt));
     let (shared, id) = (shared.clone(), run.id.clone());
+    let (namespace, pod) = (namespace.to_owned(), pod.to_owned());
+    let mut asked = kijabi_common::clock::now();
     stream_log(path, options, move || {
+        let runs = asked.elapsed() < STATUS_TRUSTED_FOR
+            && shared.known.find(&namespace, &pod).is_some_and(|it| is_shown_running(&it, &id));
+        if !runs {
+            asked = kijabi_common::clock::now();
+        }
         let (shared, uid, id) = (shared.clone(), uid.clone(), id.clone());
         async move {
+            if runs {
+                return false;
+            }
             let observed = shared.runtime.observe(&uid).await.unwrap_or_default();
             !observed.containers.iter().any(|it| it.id == id && it.state == RunState::Running)
         }
+    })
+}
+
+fn is_shown_running(pod: &Pod, id: &str) -> bool {
+    let mut statuses = pod.status.iter().flat_map(|it| {
+        let all = it.container_statuses.iter().chain(&it.init_container_statuses);
+        all.chain(&it.ephemeral_container_statuses).flatten()
+    });
+    statuses.any(|it| {
+        it.container_id.as_deref().is_some_and(|own| own.ends_with(id))
+            && it.state.as_ref().is_some_and(|state| state.running.is_some())
     })
 }
 
