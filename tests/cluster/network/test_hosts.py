@@ -88,7 +88,7 @@ def test_pods_work_on_hostile_hosts_and_lost_state_comes_back(api):
 
         works()
         before = {node: kernel_state(node) for node in lab.WORKERS}
-        devices = "for device in $(ip -br link | grep -o '^kj[t0-9a-f]*'); do ip link {}; done"
+        devices = "for device in $(ip -br link | grep -oE '^kjt?[0-9a-f]+'); do ip link {}; done"
         for damage in [
             "nft flush ruleset; sysctl -w net.ipv4.ip_forward=0; {firewall}",
             devices.format("set $device down"),
