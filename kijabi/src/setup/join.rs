@@ -16,6 +16,7 @@ use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
+use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
 
@@ -275,8 +276,10 @@ async fn servers_behind(
     };
     let slices: Api<EndpointSlice> =
         Api::namespaced(api_client(server, Some(ca_pem), auth)?, "default");
-    let slice = slices.get("kubernetes").await.context("cannot read the API servers' addresses")?;
-    let found = crate::run::servers::addresses(&slice);
+    // A node may list them, but not get one.
+    let named = ListParams::default().fields("metadata.name=kubernetes");
+    let listed = slices.list(&named).await.context("cannot read the API servers' addresses")?;
+    let found: Vec<SocketAddr> = listed.iter().flat_map(crate::run::servers::addresses).collect();
     ensure!(!found.is_empty(), "the service default/kubernetes has no endpoints");
     Ok(found)
 }
