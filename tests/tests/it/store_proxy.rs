@@ -318,6 +318,7 @@ async fn a_user_reads_no_more_than_at_a_member() {
     let options = ConnectOptions::new().with_user("u", "u");
     let mut user = Client::connect([address], Some(options)).await.unwrap();
     let mut watch = user.watch("public", None).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
     user.put("public", "1", None).await.unwrap();
     assert_eq!(events(&mut watch, 1).await.len(), 1);
     let told = match user.watch("secret", None).await {
@@ -335,6 +336,7 @@ async fn a_namespace_is_seen_by_the_members_alone() {
         (proxy.client().await, Client::connect([member.endpoint()], None).await.unwrap());
     outside.put("a", "not this", None).await.unwrap();
     let mut watch = inside.watch("", Some(WatchOptions::new().with_all_keys())).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
     let lease = inside.lease_grant(60, None).await.unwrap().id();
     inside.put("a", "1", Some(PutOptions::new().with_lease(lease))).await.unwrap();
     outside.put("z", "nor this", Some(PutOptions::new().with_lease(lease))).await.unwrap();
