@@ -13,6 +13,15 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
+/// Ticks at once and then each `period`; missed ticks are not made up for. Create it outside the loop:
+/// a `sleep` in a `select!` begins again whenever another branch wins, and may never end.
+#[cfg(feature = "runtime")]
+pub fn every(period: std::time::Duration) -> tokio::time::Interval {
+    let mut interval = tokio::time::interval(period);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    interval
+}
+
 /// Wall-clock time in milliseconds since the epoch. Zero if the clock stands before it.
 #[allow(clippy::disallowed_types, reason = "this is the seam")]
 pub fn wall_ms() -> u64 {

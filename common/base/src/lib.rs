@@ -13,3 +13,5 @@ pub mod rng;
 pub mod supervisor;
 #[cfg(feature = "runtime")]
 pub mod tasks;
+
+pub use kijabi_duration as duration;

@@ -28,6 +28,11 @@ impl fmt::Display for Panic {
 }
 
 impl Panic {
+    /// What the panic said.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
     pub(crate) fn caught(task: &'static str, payload: &(dyn Any + Send)) -> Self {
         let text = payload.downcast_ref::<&str>().copied();
         let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));

@@ -1,9 +1,11 @@
-//! Keeps a role running: scheduler, controllers, ingress or node agent.
+//! Keeps a role running.
 //!
 //! A task started with [`tasks::spawn`](crate::tasks::spawn) belongs to the role that started it,
 //! directly or through other tasks. If it panics, the role's shutdown is triggered, so that it stops
 //! its work and releases its Lease; then the role is started again with backoff. Other roles of the
-//! process do not notice.
+//! process do not notice. The tasks of a server have an [`Owner`] instead, which restarts each alone.
+
+mod owner;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, IntGaugeVec, register_int_counter_vec, register_int_gauge_vec};
 
+pub use self::owner::Owner;
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::panics::{self, Panic};
@@ -28,7 +31,7 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(3);
 /// How long it must run for the backoff to begin again.
 const STABLE_AFTER: Duration = Duration::from_secs(120);
 
-static FAILURES: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
+static FAILURES: Mutex<BTreeMap<Unit, String>> = Mutex::new(BTreeMap::new());
 
 static UP: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
@@ -48,19 +51,37 @@ tokio::task_local! {
     pub(crate) static GROUP: Option<Arc<Group>>;
 }
 
-/// The tasks of one run of a role.
-#[derive(Debug)]
+/// What is restarted as a whole: a role, or one task of an [`Owner`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Unit {
+    role: &'static str,
+    task: &'static str,
+    /// The numbers of the owner and of its task; none for a whole role.
+    numbers: Option<(u64, u64)>,
+}
+
+type Reaction = Box<dyn Fn(&Panic) + Send + Sync>;
+
+/// The tasks of one run of a [`Unit`].
 pub(crate) struct Group {
     term: Shutdown,
     panic: OnceLock<Panic>,
+    on_panic: Option<Reaction>,
 }
 
 impl Group {
+    fn new(term: Shutdown, on_panic: Option<Reaction>) -> Arc<Self> {
+        Arc::new(Self { term, panic: OnceLock::new(), on_panic })
+    }
+
     pub(crate) fn current() -> Option<Arc<Self>> {
         GROUP.try_with(Clone::clone).ok().flatten()
     }
 
     pub(crate) fn fail(&self, panic: Panic) {
+        if let Some(on_panic) = &self.on_panic {
+            on_panic(&panic);
+        }
         // The first panic is the cause.
         let _ = self.panic.set(panic);
         self.term.trigger();
@@ -83,7 +104,13 @@ pub fn fail(panic: Panic) -> bool {
 
 /// The roles of this process that have failed and are not healthy again yet, with the causes.
 pub fn failures() -> BTreeMap<&'static str, String> {
-    FAILURES.lock().clone()
+    FAILURES.lock().iter().map(|(unit, cause)| (unit.role, cause.clone())).collect()
+}
+
+/// Calls `start`. If a task that it starts panics, or a task of such a task, `on_panic` is called.
+/// For what cannot be restarted in a running process.
+pub fn adopt<T>(on_panic: impl Fn(&Panic) + Send + Sync + 'static, start: impl FnOnce() -> T) -> T {
+    GROUP.sync_scope(Some(Group::new(Shutdown::new(), Some(Box::new(on_panic)))), start)
 }
 
 /// Runs `start`'s future, and another one after each failure, until `shutdown`. The future must end
@@ -92,19 +119,32 @@ pub async fn supervise<F, E>(
     role: &'static str,
     on_error: OnError,
     shutdown: &Shutdown,
+    start: impl FnMut(Shutdown) -> F,
+) -> Result<(), E>
+where
+    F: Future<Output = Result<(), E>>,
+    E: Display,
+{
+    keep(Unit { role, task: role, numbers: None }, on_error, shutdown, start).await
+}
+
+async fn keep<F, E>(
+    unit: Unit,
+    on_error: OnError,
+    shutdown: &Shutdown,
     mut start: impl FnMut(Shutdown) -> F,
 ) -> Result<(), E>
 where
     F: Future<Output = Result<(), E>>,
     E: Display,
 {
-    let mut earlier = 0;
-    report(role, None);
+    let (role, mut retries) = (unit.role, RESTART.retries());
+    report(unit, None);
     loop {
-        let group = Arc::new(Group { term: shutdown.child(), panic: OnceLock::new() });
+        let group = Group::new(shutdown.child(), None);
         let started = clock::now();
         let run = Box::pin(start(group.term.clone()));
-        let ended = GROUP.scope(Some(group.clone()), run_once(role, &group, run)).await;
+        let ended = GROUP.scope(Some(group.clone()), run_once(unit, &group, run)).await;
         group.term.trigger();
         let cause = match (group.panic.get(), ended) {
             (Some(panic), _) => panic.to_string(),
@@ -116,12 +156,12 @@ where
             return Ok(());
         }
         if started.elapsed() >= STABLE_AFTER {
-            earlier = 0;
+            retries.reset();
         }
-        let wait = RESTART.jittered(earlier);
-        earlier = earlier.saturating_add(1);
-        tracing::error!(role, cause, ?wait, "role failed, restarting");
-        report(role, Some(cause));
+        let wait = retries.failed();
+        let what = if unit.numbers.is_some() { "task" } else { "role" };
+        tracing::error!(role, cause, ?wait, "{what} failed, restarting");
+        report(unit, Some(cause));
         if tokio::time::timeout(wait, shutdown.wait()).await.is_ok() {
             return Ok(());
         }
@@ -130,21 +170,21 @@ where
 }
 
 async fn run_once<E>(
-    role: &'static str,
+    unit: Unit,
     group: &Group,
     run: impl Future<Output = Result<(), E>>,
 ) -> Result<(), E> {
     let overdue = async {
         if tokio::time::timeout(HEALTHY_AFTER, group.term.wait()).await.is_err() {
-            report(role, None);
+            report(unit, None);
         }
         group.term.wait().await;
         let Some(panic) = group.panic.get() else { return std::future::pending().await };
-        report(role, Some(panic.to_string()));
+        report(unit, Some(panic.to_string()));
         tokio::time::sleep(STOP_MAX).await;
     };
     tokio::select! {
-        ended = panics::catch_async(role, run) => ended.unwrap_or_else(|panic| {
+        ended = panics::catch_async(unit.task, run) => ended.unwrap_or_else(|panic| {
             group.fail(panic);
             Ok(())
         }),
@@ -152,12 +192,14 @@ async fn run_once<E>(
     }
 }
 
-fn report(role: &'static str, failure: Option<String>) {
-    UP.with_label_values(&[role]).set(failure.is_none().into());
+fn report(unit: Unit, failure: Option<String>) {
+    let mut failures = FAILURES.lock();
     match failure {
-        Some(cause) => FAILURES.lock().insert(role, cause),
-        None => FAILURES.lock().remove(role),
+        Some(cause) => failures.insert(unit, cause),
+        None => failures.remove(&unit),
     };
+    let is_up = failures.keys().all(|failed| failed.role != unit.role);
+    UP.with_label_values(&[unit.role]).set(is_up.into());
 }
 
 #[cfg(test)]
@@ -205,6 +247,15 @@ mod tests {
         let supervised = supervise("isolated", OnError::Return, &shutdown, role);
         assert_eq!(tokio::time::timeout(STABLE_AFTER, supervised).await, Ok(Err("still running")));
         assert_eq!(panics::count("tenant"), 1);
+    }
+
+    #[tokio::test]
+    async fn the_panic_of_an_adopted_task_is_reported() {
+        let seen = Arc::new(OnceLock::new());
+        let told = seen.clone();
+        let on_panic = move |panic: &Panic| told.set(panic.to_string()).unwrap();
+        assert!(adopt(on_panic, || tasks::spawn("adopted", dies())).await.is_err());
+        assert_eq!(seen.get().unwrap(), "adopted panicked: as the test wants");
     }
 
     #[tokio::test(start_paused = true)]

@@ -71,7 +71,16 @@ where
     spawn_in(None, name, until(shutdown, future))
 }
 
-async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) {
+/// Runs the work of one connection or request to its end; a panic in it fails nothing else.
+pub fn detach<F>(name: &'static str, future: F) -> JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send + 'static,
+{
+    spawn_in(None, name, future)
+}
+
+pub(crate) async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) {
     tokio::select! {
         // What the future sees of a stop, such as a part that has ended, is then no news to it.
         biased;
@@ -130,7 +139,7 @@ where
         drop(turn);
     });
     if let Err(error) = thread {
-        tracing::error!(%error, name, "no thread for upkeep");
+        tracing::error!(%error, name, "cannot start a maintenance thread");
     }
     result.await.ok()
 }

@@ -2,3 +2,5 @@
 
 pub mod conversation;
 pub mod gather;
+pub mod http;
+pub mod tls;

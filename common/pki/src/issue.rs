@@ -104,10 +104,9 @@ impl Authority {
                 files::rename(&draft, &cert)?;
                 Ok(authority)
             }
-            (Some(_), None) => Err(PkiError::Content {
-                path: key,
-                why: "the key of the certificate authority is missing or empty".into(),
-            }),
+            (Some(_), None) => {
+                Err(PkiError::Content { path: key, why: "the CA key is missing or empty".into() })
+            }
         }
     }
 

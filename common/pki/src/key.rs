@@ -84,7 +84,7 @@ impl PublicKey {
         let curve = curve.map(|curve| curve.to_id_string()).unwrap_or_default();
         let kind = match info.parsed() {
             Ok(Parsed::RSA(rsa)) if rsa.key_size() < RSA_BITS_MIN => Err(format!(
-                "an RSA key of {} bits is too weak; {RSA_BITS_MIN} bits are the least",
+                "an RSA key of {} bits is too weak; the minimum is {RSA_BITS_MIN} bits",
                 rsa.key_size()
             )),
             Ok(Parsed::RSA(_)) => Ok(KeyKind::Rsa),
@@ -119,7 +119,7 @@ impl PublicKey {
                     .extend(PrivateKey::from_block(label, block.contents)?.map(|key| key.public)),
             }
         }
-        if found.is_empty() { Err("there is no key in it".into()) } else { Ok(found) }
+        if found.is_empty() { Err("no key found".into()) } else { Ok(found) }
     }
 }
 
@@ -148,7 +148,7 @@ impl PrivateKey {
             "the private key cannot be used; RSA with 2048 to 4096 bits and ECDSA with P-256 and \
              P-384 can"
         })?;
-        let info = key.public_key().ok_or("the private key has no public one")?;
+        let info = key.public_key().ok_or("cannot derive the public key")?;
         let public = PublicKey::from_info(&info)?;
         Ok(Self { key, public })
     }

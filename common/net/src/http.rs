@@ -1,0 +1,29 @@
+//! The parts that pooled HTTP clients are built from.
+
+use std::time::Duration;
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::GaiResolver;
+use hyper_util::client::legacy::{Builder, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+/// Opens TCP connections for URLs of any scheme. The addresses of a name share the timeout.
+pub fn tcp(timeout: Option<Duration>) -> HttpConnector {
+    tcp_with(GaiResolver::new(), timeout)
+}
+
+/// The same with another resolver than the system's.
+pub fn tcp_with<R>(resolver: R, timeout: Option<Duration>) -> HttpConnector<R> {
+    let mut tcp = HttpConnector::new_with_resolver(resolver);
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(timeout);
+    tcp
+}
+
+/// A builder of clients that has timers: without them hyper never closes an idle connection.
+pub fn client() -> Builder {
+    let mut builder = Client::builder(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).pool_timer(TokioTimer::new());
+    builder
+}

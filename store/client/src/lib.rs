@@ -1,0 +1,72 @@
+//! Connections to a member of the store, or of etcd: endpoint URLs, TLS, keep-alive and login.
+
+mod dial;
+
+use std::time::Duration;
+
+use kijabi_proto::etcdserverpb::AuthenticateRequest;
+use kijabi_proto::etcdserverpb::auth_client::AuthClient;
+use tonic::Request;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+
+pub use self::dial::{Dialer, TlsFiles};
+
+/// Why a member cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+impl Error {
+    /// The innermost cause says most; the outer ones are "transport error" and the like.
+    fn of(error: impl std::error::Error + 'static) -> Self {
+        let mut cause: &(dyn std::error::Error + 'static) = &error;
+        while let Some(deeper) = cause.source() {
+            cause = deeper;
+        }
+        Self(cause.to_string())
+    }
+}
+
+/// A connection to one member, with the token of a user who has logged in.
+#[derive(Debug)]
+pub struct Connection {
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
+    timeout: Option<Duration>,
+}
+
+impl Connection {
+    /// Requests on `channel`, each of which may take `timeout`.
+    pub fn new(channel: Channel, timeout: Option<Duration>) -> Self {
+        Self { channel, token: None, timeout }
+    }
+
+    /// Sends all later requests as this user.
+    pub async fn log_in(&mut self, name: &str, password: &str) -> Result<(), Error> {
+        let (name, password) = (name.to_owned(), password.to_owned());
+        let request = self.request(AuthenticateRequest { name, password });
+        let answer = AuthClient::new(self.channel()).authenticate(request).await;
+        let token = answer.map_err(|status| Error(status.message().to_owned()))?.into_inner().token;
+        let invalid = |_| Error("the member's token is not a valid header value".to_owned());
+        self.token = Some(token.parse().map_err(invalid)?);
+        Ok(())
+    }
+
+    /// The channel, for a generated client.
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    /// A request with the token and the timeout.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(timeout) = self.timeout {
+            request.set_timeout(timeout);
+        }
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+}
