@@ -70,7 +70,7 @@ pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
         options.nodes > 0 || options.kubeconfig.is_some(),
         "--nodes=0 needs --kubeconfig"
     );
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kijabi_net::tls::provider().install_default();
     // The hollow nodes inherit the limit. Each has a watch and up to three requests in flight.
     limits::raise(options.nodes * 2).or_else(|_| limits::raise(options.nodes))?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -37,7 +37,7 @@ pub struct Compare {
     /// given.
     #[arg(long)]
     pub kijabi: Option<PathBuf>,
-    /// Rounds; each starts both anew.
+    /// Rounds; each restarts both.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Members of the clusters; five only to show how cost grows.
@@ -93,7 +93,7 @@ impl Storage {
 /// If a server does not start or a load cannot be made.
 pub async fn run(args: Compare) -> anyhow::Result<()> {
     std::fs::create_dir_all(&args.out)
-        .with_context(|| format!("cannot make {}", args.out.display()))?;
+        .with_context(|| format!("cannot create {}", args.out.display()))?;
     let own = match &args.kijabi {
         Some(path) => path.clone(),
         None => std::env::current_exe().context("this program's own path")?,

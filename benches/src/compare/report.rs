@@ -118,7 +118,7 @@ pub(super) fn write(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
     let _ = writeln!(
         text,
         "Beside {} on the same machine in the same run, fsync on, defaults; each group of loads on \
-         servers started anew, the two programs one right after the other, up to {} round(s). The \
+         servers restarted, the two programs one right after the other, up to {} round(s). The \
          ratio is Kijabi ÷ etcd within a round; shown are the median of the rounds' ratios and the \
          lowest and the highest. {} {}\n",
         findings.etcd,

@@ -81,7 +81,7 @@ impl Cluster {
             Storage::Tmpfs => TempDir::with_prefix_in("kijabi-bench-", "/dev/shm"),
             Storage::Disk => TempDir::with_prefix_in("data-", &args.out),
         };
-        let folder = folder.context("a folder for the data")?;
+        let folder = folder.context("a directory for the data")?;
         let urls = free_urls(2 * members)?;
         let (client_urls, peer_urls) = urls.split_at(members);
         let initial: Vec<String> =

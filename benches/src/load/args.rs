@@ -226,19 +226,12 @@ pub struct KubernetesArgs {
     pub object_max: usize,
 }
 
-/// `500ms`, `10s`, `2m`.
+/// A duration in Go's notation, or a number of seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration such as 500ms, 10s or 2m");
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit {
-        "ms" => number / 1_000.0,
-        "s" | "" => number,
-        "m" => number * 60.0,
-        _ => return Err(wrong()),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|_| wrong())
+    use kijabi_common::duration::parse;
+    let is_bare = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let parsed = if is_bare { parse(&format!("{text}s")) } else { parse(text) };
+    parsed.map_err(|_| format!("{text:?} is not a duration such as 500ms, 10s or 2m"))
 }
 
 #[cfg(test)]

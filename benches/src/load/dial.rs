@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use kijabi_net::tls::{self, Identity, Trust};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -106,31 +106,9 @@ impl Dialer {
 }
 
 fn config(authority: &Path, own: Option<(&Path, &Path)>) -> anyhow::Result<ClientConfig> {
-    let certificates = |path: &Path| -> anyhow::Result<Vec<CertificateDer<'static>>> {
-        let all = CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
-            .with_context(|| format!("certificates in {}", path.display()))?;
-        Ok(all)
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(authority)? {
-        roots.add(certificate).context("a certificate authority")?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .context("TLS versions")?
-        .with_root_certificates(roots);
-    let mut config = match own {
-        None => builder.with_no_client_auth(),
-        Some((certificate, key)) => {
-            let key_of = PrivateKeyDer::from_pem_file(key)
-                .with_context(|| format!("the key in {}", key.display()))?;
-            builder.with_client_auth_cert(certificates(certificate)?, key_of)?
-        }
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(config)
+    let own = own.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
+    let config = tls::client(Trust::Bundle(&tls::read(authority)?), own, tls::HTTP2);
+    Ok(config.map_err(|error| error.in_file(authority))?)
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use std::time::Duration;
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 
 /// How often and for how long a server is looked at that should come to rest, and of how many
 /// cores it may still use.
@@ -64,7 +63,7 @@ pub(super) struct Meters {
 
 impl Meters {
     pub(super) fn new(pids: Vec<u32>, endpoints: Vec<String>) -> Self {
-        Self { pids, endpoints, http: Client::builder(TokioExecutor::new()).build_http() }
+        Self { pids, endpoints, http: kijabi_net::http::client().build_http() }
     }
 
     /// All counters now. What cannot be read counts as nothing.

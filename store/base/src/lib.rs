@@ -3,8 +3,8 @@
 pub mod invariant;
 pub mod limits;
 
+pub use kijabi_common::{backoff, clock, config_text, duration, rng};
 #[cfg(feature = "runtime")]
-pub use kijabi_common::tasks;
-pub use kijabi_common::{clock, config_text, rng};
+pub use kijabi_common::{panics, supervisor, tasks};
 #[cfg(feature = "runtime")]
 pub use kijabi_net::{conversation as net, gather};

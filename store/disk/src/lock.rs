@@ -23,10 +23,10 @@ pub struct DataDir {
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     /// Another process uses it.
-    #[error("data folder {} is locked by another process", .0.display())]
+    #[error("data directory {} is locked by another process", .0.display())]
     Locked(PathBuf),
     /// It cannot be created, read or written.
-    #[error("data folder {} cannot be used: {source}", path.display())]
+    #[error("data directory {} cannot be used: {source}", path.display())]
     Io {
         /// The folder.
         path: PathBuf,
@@ -34,7 +34,7 @@ pub enum DataDirError {
         source: io::Error,
     },
     /// Others than its owner could change the data.
-    #[error("data folder {} may be written by others (mode {mode:o}): use mode 700", path.display())]
+    #[error("data directory {} may be written by others (mode {mode:o}): use mode 700", path.display())]
     Exposed {
         /// The folder.
         path: PathBuf,
@@ -95,7 +95,10 @@ mod tests {
         let first = DataDir::open(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
         let error = DataDir::open(&path).unwrap_err().to_string();
-        assert_eq!(error, format!("data folder {} is locked by another process", path.display()));
+        assert_eq!(
+            error,
+            format!("data directory {} is locked by another process", path.display())
+        );
         drop(first);
         DataDir::open(&path).unwrap();
     }

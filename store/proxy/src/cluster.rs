@@ -80,7 +80,7 @@ pub(crate) async fn member_list(
     if !advertised.prefix.is_empty() {
         let found = registered(&kv, &space, &advertised.prefix, request.metadata()).await;
         members = found.unwrap_or_else(|status| {
-            tracing::warn!(%status, "the other proxies cannot be read");
+            tracing::warn!(%status, "cannot list the other proxies");
             Vec::new()
         });
     }
@@ -144,7 +144,7 @@ async fn hold(
         match renewed {
             Ok(Some(answer)) if answer.ttl > 0 => {}
             // While no member can be reached, the lease may still be there.
-            Err(status) => tracing::warn!(%status, "the registration was not renewed"),
+            Err(status) => tracing::warn!(%status, "cannot renew the registration"),
             Ok(_) => return Ok(()),
         }
     }

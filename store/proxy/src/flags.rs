@@ -148,7 +148,7 @@ pub(crate) struct GrpcProxyFlags {
     /// Seconds after which a proxy that is gone is forgotten.
     #[arg(long, default_value = "0", value_parser = whole::<i64>)]
     pub(crate) resolver_ttl: i64,
-    /// Folder for certificates that are made here.
+    /// Directory for generated certificates.
     #[arg(long, default_value = "default.proxy")]
     pub(crate) data_dir: PathBuf,
     #[command(flatten)]

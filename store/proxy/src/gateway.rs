@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kijabi_base::supervisor::Owner;
 use kijabi_base::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -59,8 +60,10 @@ pub(crate) async fn run(
         if flags.retry_delay.is_zero() { Duration::from_secs(300) } else { flags.retry_delay };
     let remotes = Arc::new(Remotes { all, turn: AtomicUsize::new(0), retry_delay });
     let monitored = Arc::clone(&remotes);
-    let monitor = async move { monitored.monitor().await };
-    drop(tasks::spawn_until("monitor", shutdown.clone(), monitor));
+    Owner::new("gateway").spawn_until("monitor", &shutdown, move || {
+        let monitored = Arc::clone(&monitored);
+        async move { monitored.monitor().await }
+    });
     accept(&listener, &remotes, &shutdown).await;
     Ok(())
 }
@@ -87,7 +90,7 @@ async fn accept(listener: &TcpListener, remotes: &Arc<Remotes>, shutdown: &Shutd
             }
             Err(error) => {
                 // Out of descriptors, or a connection that was reset before it was accepted.
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }

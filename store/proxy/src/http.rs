@@ -51,7 +51,7 @@ impl Pages {
                     response
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a member's metrics cannot be had");
+                    tracing::warn!(%error, "cannot fetch a member's metrics");
                     respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "Internal server error\n")
                 }
             },

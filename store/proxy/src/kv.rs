@@ -150,7 +150,7 @@ impl KvService {
         let message = pb::RangeRequest { key: "_".into(), keys_only: true, ..Default::default() };
         while let Err(status) = self.read(&MetadataMap::new(), message.clone()).await {
             if is_refusal(&status) {
-                tracing::warn!(%status, "the members tell the proxy nothing; it begins without order");
+                tracing::warn!(%status, "the members refuse the read; starting without a known revision for ordering");
                 return;
             }
             tracing::warn!(%status, "ordering recovery failed, retrying in 1s");

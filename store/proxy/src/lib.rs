@@ -69,3 +69,6 @@ impl Command {
         }
     }
 }
+
+/// The gRPC proxy's name in logs and in the metrics of roles.
+const ROLE: &str = "grpc-proxy";

@@ -54,7 +54,7 @@ impl Metrics {
         (self.refresh_process)();
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
-            tracing::error!(%error, "the metrics cannot be written");
+            tracing::error!(%error, "cannot encode metrics");
         }
         text
     }

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use kijabi_base::supervisor::Owner;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_server::config::{KeepAlive, TlsFiles, TlsLimits, TlsVersion};
 use kijabi_server::front::{self, Connector, Handler, Listener, ListenerTls};
 
+use crate::ROLE;
 use crate::cluster::{self, Advertised};
 use crate::flags::{ClientTls, GrpcProxyFlags, MemberTls, WireFlags};
 use crate::http::Pages;
@@ -55,13 +57,16 @@ pub(crate) async fn run(
         ttl: flags.resolver_ttl,
     };
     if !advertised.prefix.is_empty() {
-        let registering = cluster::register(members.clone(), space.clone(), advertised.clone());
-        drop(tasks::spawn_until("registration", shutdown.clone(), registering));
+        let (members, space, advertised) = (members.clone(), space.clone(), advertised.clone());
+        Owner::new(ROLE).spawn_until("registration", &shutdown, move || {
+            cluster::register(members.clone(), space.clone(), advertised.clone())
+        });
     }
     let interval = flags.endpoints_auto_sync_interval;
     if !interval.is_zero() {
-        let syncing = cluster::sync(members.clone(), interval);
-        drop(tasks::spawn_until("members", shutdown.clone(), syncing));
+        let members = members.clone();
+        let sync = move || cluster::sync(members.clone(), interval);
+        Owner::new(ROLE).spawn_until("members", &shutdown, sync);
     }
     let pages = pages(&flags, members, &space, &shutdown);
     tokio::select! {
@@ -151,7 +156,7 @@ fn members(flags: &GrpcProxyFlags, shutdown: &Shutdown) -> anyhow::Result<Upstre
     let secure = cert.is_some() || key.is_some() || cacert.is_some() || insecure_skip_tls_verify;
     if insecure_skip_tls_verify {
         tracing::warn!(
-            "--insecure-skip-tls-verify was given: whoever answers at an endpoint is taken for a member"
+            "--insecure-skip-tls-verify is set: the members' certificates are not verified"
         );
     }
     let system = || SYSTEM_AUTHORITIES.map(Path::new).into_iter().find(|path| path.exists());

@@ -158,7 +158,7 @@ impl Demise {
         }
         tracing::info!(
             leader = %format_args!("{:x}", leader.leader_id.voted_for),
-            "the leader's process is gone, as a quorum sees it: asking for votes"
+            "a quorum sees that the leader's process has exited; starting an election"
         );
         // As if that leader had handed its office over, which it would have if it could.
         match raft.handle_transfer_leader(TransferLeaderRequest::new(leader, own, mine)).await {

@@ -149,7 +149,7 @@ impl DatabaseSize {
 
     /// Measures again and again.
     pub(crate) async fn keep_measuring(self, applier: Applier) {
-        let mut interval = tokio::time::interval(SIZE_INTERVAL);
+        let mut interval = clock::every(SIZE_INTERVAL);
         loop {
             interval.tick().await;
             self.measure(&applier);
@@ -160,7 +160,7 @@ impl DatabaseSize {
 /// Asks for a snapshot when the log has grown by [`LOG_BYTES_BEFORE_SNAPSHOT`]: Raft itself only
 /// counts entries, and an entry may be a megabyte.
 pub(crate) async fn bound_log(raft: Raft, metrics: Arc<Metrics>) {
-    let mut interval = tokio::time::interval(SIZE_INTERVAL);
+    let mut interval = clock::every(SIZE_INTERVAL);
     let mut asked_at = metrics.disk.wal_written();
     loop {
         interval.tick().await;
@@ -170,7 +170,7 @@ pub(crate) async fn bound_log(raft: Raft, metrics: Arc<Metrics>) {
         }
         asked_at = written;
         if let Err(error) = raft.trigger().snapshot().await {
-            tracing::warn!(%error, "a snapshot could not be asked for");
+            tracing::warn!(%error, "cannot trigger a snapshot");
         }
     }
 }
@@ -180,7 +180,7 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Lets go of what a burst has left in memory. All of it is on disk, too.
 pub(crate) async fn forget_unused(hub: Arc<Hub>, wal: Wal, applier: Applier) {
-    let mut interval = tokio::time::interval(FORGET_INTERVAL);
+    let mut interval = clock::every(FORGET_INTERVAL);
     loop {
         interval.tick().await;
         let (hub, wal, state) = (Arc::clone(&hub), wal.clone(), applier.state());

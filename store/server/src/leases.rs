@@ -106,8 +106,7 @@ fn due(store: &Store) -> Due {
 
 /// Proposes the end of expired leases while this member leads, and how late it is.
 pub(crate) async fn expire(store: Store) {
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = kijabi_base::clock::every(INTERVAL);
     loop {
         interval.tick().await;
         // Many may have run out at once: the rest goes without waiting.

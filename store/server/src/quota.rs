@@ -59,8 +59,10 @@ pub(crate) async fn disarm_if_free(store: &Store) {
     };
     for member in members {
         match store.propose_own(alarm(AlarmAction::Deactivate, member)).await {
-            Ok(_) => tracing::info!(quota, "there is room again; the NOSPACE alarm is off"),
-            Err(error) => tracing::warn!(%error, "the NOSPACE alarm could not be taken back"),
+            Ok(_) => {
+                tracing::info!(quota, "the database is below its quota; NOSPACE alarm disarmed")
+            }
+            Err(error) => tracing::warn!(%error, "cannot disarm the NOSPACE alarm"),
         }
     }
 }

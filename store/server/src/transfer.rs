@@ -70,10 +70,10 @@ pub(crate) async fn before_stop(store: &Store) {
             };
             // If it takes longer, the others do it without this member.
             let _ = raft.wait(Some(limit)).metrics(settled, "the new leader commits").await;
-            tracing::info!(to = %format_args!("{target:x}"), "handed the lead over");
+            tracing::info!(to = %format_args!("{target:x}"), "transferred leadership");
         }
         Err(Error::NotLeader) => {}
-        Err(error) => tracing::warn!(%error, "the lead was not handed over"),
+        Err(error) => tracing::warn!(%error, "leadership transfer failed"),
     }
 }
 

@@ -44,7 +44,7 @@ impl StateHome {
             None => FIRST.to_owned(),
         };
         if !current.starts_with("state-") || current.contains('/') {
-            let what = format!("{CURRENT} names {current:?}, which is no state");
+            let what = format!("{CURRENT} names {current:?}, which is not a state directory");
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)));
         }
         remove_leftovers(&RealVfs, dir, &current).map_err(failed)?;
@@ -265,7 +265,7 @@ mod tests {
         let crc = crc32c::crc32c(&newer[..12]).to_le_bytes();
         newer[12..16].copy_from_slice(&crc);
         let error = stream::verify(&mut &newer[..]).unwrap_err().to_string();
-        assert!(error.contains("a version that is not known here"), "{error}");
+        assert!(error.contains("unknown version"), "{error}");
         for length in [0_u32, 1 << 27, u32::MAX] {
             let mut bomb = stream.clone();
             bomb[16..20].copy_from_slice(&length.to_le_bytes());

@@ -124,7 +124,7 @@ fn read(
         return Err(reader.corrupt("not a snapshot"));
     }
     if number(&head[8..]) != VERSION {
-        return Err(reader.corrupt("a version that is not known here"));
+        return Err(reader.corrupt("unknown version"));
     }
     let mut pairs = 0;
     loop {

@@ -116,7 +116,7 @@ fn start_segment(
 /// Zeros what follows the intact frames, so that it cannot be mistaken for something later.
 fn cut_tail(last: &Scanned, options: &WalOptions) -> Result<(), WalError> {
     let Scanned { segment, end, .. } = last;
-    tracing::warn!(path = %segment.path.display(), offset = end, "cut off an unfinished write");
+    tracing::warn!(path = %segment.path.display(), offset = end, "truncated an incomplete write");
     let failed = |error| WalError::io(&segment.path, error);
     segment.file.set_size(*end).map_err(failed)?;
     segment.file.allocate(options.segment_bytes.max(*end)).map_err(failed)?;

@@ -242,7 +242,7 @@ impl Writer {
         if removable > 0
             && let Err(error) = self.shared.vfs.sync_dir(&self.shared.dir)
         {
-            tracing::warn!(%error, "cannot sync the raft log's folder");
+            tracing::warn!(%error, "cannot sync the raft log's directory");
         }
     }
 }

@@ -3,19 +3,16 @@
 //! Owns: the rows' keys and forms. Must not know: what changes them. A newcomer's trap: a user's
 //! row holds the hash of a password and so is a secret; [`User`]'s Debug output leaves it out.
 
-use std::ops::ControlFlow;
-
 use kijabi_proto::authpb::{Role, User};
 use prost::Message as _;
 
+use crate::cluster::records;
 use crate::state::{StateBatch, StateError, StateReader, Table};
 
 pub(crate) const ENABLED: &[u8] = b"auth/enabled";
 pub(crate) const REVISION: &[u8] = b"auth/revision";
 pub(crate) const USERS: &[u8] = b"user/";
-const USERS_END: &[u8] = b"user0";
 pub(crate) const ROLES: &[u8] = b"role/";
-const ROLES_END: &[u8] = b"role0";
 
 /// The auth revision of a store in which nothing about auth was ever changed.
 pub(super) const FIRST_REVISION: u64 = 1;
@@ -38,8 +35,8 @@ pub(super) fn read(state: &dyn StateReader) -> Result<Stored, StateError> {
             .map_err(|_| StateError("auth revision: not a number".into()))?,
         None => FIRST_REVISION,
     };
-    let users = records(state, USERS, USERS_END)?;
-    let roles = records(state, ROLES, ROLES_END)?;
+    let users = records(state, USERS)?;
+    let roles = records(state, ROLES)?;
     Ok(Stored { enabled, revision, users, roles })
 }
 
@@ -65,29 +62,6 @@ pub(super) fn put_role(batch: &mut StateBatch, role: &Role) {
 
 pub(super) fn delete_role(batch: &mut StateBatch, name: &str) {
     batch.delete(Table::Cluster, [ROLES, name.as_bytes()].concat());
-}
-
-fn records<M: prost::Message + Default>(
-    state: &dyn StateReader,
-    from: &[u8],
-    to: &[u8],
-) -> Result<Vec<M>, StateError> {
-    let mut records = Vec::new();
-    let mut failed = None;
-    state.scan(Table::Cluster, from, Some(to), &mut |key, value| {
-        // A copy: what is decoded from a borrowed slice owns its bytes.
-        match M::decode(value) {
-            Ok(record) => {
-                records.push(record);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failed = Some(StateError(format!("{}: {error}", String::from_utf8_lossy(key))));
-                ControlFlow::Break(())
-            }
-        }
-    })?;
-    failed.map_or(Ok(records), Err)
 }
 
 /// Everything about auth, as a batch of a new store's rows: for a restore.

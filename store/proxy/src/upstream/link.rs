@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use hyper::client::conn::http2::SendRequest;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kijabi_base::backoff::Backoff;
 use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_server::front::Connector;
@@ -102,12 +103,12 @@ impl Link {
             changed.send_replace(());
         };
         let (shortest, longest) = RECONNECT_PAUSE;
-        let mut pause = shortest;
+        let mut retries = Backoff { min: shortest, max: longest }.retries();
         loop {
             let began = clock::now();
             match self.connect(connector, pings, &set).await {
                 // One that stood for a while is made again at once.
-                Ok(()) if began.elapsed() > longest => pause = shortest,
+                Ok(()) if began.elapsed() > longest => retries.reset(),
                 Ok(()) => {}
                 Err(error) => {
                     let why = dialing(&self.url, &error);
@@ -119,8 +120,7 @@ impl Link {
                     set(State::Failed(why));
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            tokio::time::sleep(retries.failed()).await;
         }
     }
 

@@ -17,13 +17,15 @@ use ::http::{Request, Response, Version};
 use futures::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2::SendRequest;
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_base::supervisor::Owner;
+use kijabi_base::tasks::Shutdown;
 use kijabi_server::front::Connector;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::ROLE;
 use crate::limits::MEMBER_WAIT_MAX;
 use link::Link;
 pub(crate) use link::dialing;
@@ -99,8 +101,10 @@ impl Upstream {
             links.push(Arc::clone(&link));
             let (connector, pings) = (Arc::clone(&shared.connector), shared.pings);
             let (stop, changed) = (link.stop.clone(), shared.changed.clone());
-            let keeping = async move { link.keep(&connector, pings, &changed).await };
-            drop(tasks::spawn_until("member", stop, keeping));
+            Owner::new(ROLE).spawn_until("member", &stop, move || {
+                let (link, connector, changed) = (link.clone(), connector.clone(), changed.clone());
+                async move { link.keep(&connector, pings, &changed).await }
+            });
         }
     }
 

@@ -36,7 +36,7 @@ impl Passwords {
         let cost = if COSTS.contains(&cost) {
             cost
         } else {
-            tracing::warn!(cost, default = DEFAULT_COST, "the bcrypt cost is out of its limits");
+            tracing::warn!(cost, default = DEFAULT_COST, "the bcrypt cost is out of range");
             DEFAULT_COST
         };
         // Half of the cores at most: a flood of logins leaves the others to those who are in.

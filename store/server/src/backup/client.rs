@@ -10,11 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kijabi_proto::etcdserverpb as pb;
-use kijabi_proto::etcdserverpb::auth_client::AuthClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-use tonic::{Request, Status};
+use kijabi_store_client::{Connection, Dialer, TlsFiles};
+use tonic::Status;
 
 use super::snapshot_file::{HASH_BYTES, hash_of, hex};
 use super::{BackupError, FileStatus, HashCheck, SnapshotFile};
@@ -59,9 +57,9 @@ pub struct EndpointHash {
 
 /// Saves a snapshot of a member to the file `to`, which then appears whole or not at all.
 pub async fn save(endpoint: &Endpoint, to: &Path) -> Result<Saved, BackupError> {
-    let mut client = Client::connect(endpoint).await?;
+    let client = endpoint.connect().await?;
     let part = part_of(to);
-    let received = receive(&mut client, endpoint, &part).await;
+    let received = receive(&client, endpoint, &part).await;
     let received = match received {
         Ok((file, bytes)) => finish(file, bytes, &part, to),
         Err(error) => Err(error),
@@ -77,9 +75,12 @@ pub async fn hash_of_endpoint(
     endpoint: &Endpoint,
     revision: i64,
 ) -> Result<EndpointHash, BackupError> {
-    let client = Client::connect(endpoint).await?;
+    let client = endpoint.connect().await?;
     let request = client.request(pb::HashKvRequest { revision });
-    let answer = client.maintenance().hash_kv(request).await.map_err(refused(endpoint))?;
+    let answer = MaintenanceClient::new(client.channel())
+        .hash_kv(request)
+        .await
+        .map_err(refused(endpoint))?;
     let answer = answer.into_inner();
     let (hash, compacted) = (answer.hash, answer.compact_revision);
     Ok(EndpointHash { hash, revision: answer.hash_revision, compacted })
@@ -122,13 +123,16 @@ pub(super) fn finish(
 
 /// Receives the database without its hash, which is checked.
 async fn receive(
-    client: &mut Client,
+    client: &Connection,
     endpoint: &Endpoint,
     part: &Path,
 ) -> Result<(File, u64), BackupError> {
     let failed = BackupError::io;
     let request = client.request(pb::SnapshotRequest {});
-    let stream = client.maintenance().snapshot(request).await.map_err(refused(endpoint))?;
+    let stream = MaintenanceClient::new(client.channel())
+        .snapshot(request)
+        .await
+        .map_err(refused(endpoint))?;
     let mut stream = stream.into_inner();
     let mut options = File::options();
     let file = options.read(true).write(true).create(true).truncate(true).open(part);
@@ -155,100 +159,28 @@ fn refused(endpoint: &Endpoint) -> impl Fn(Status) -> BackupError + '_ {
     }
 }
 
-/// A connection.
-struct Client {
-    channel: Channel,
-    token: Option<MetadataValue<tonic::metadata::Ascii>>,
-}
-
-// === impl Client ===
-
-impl Client {
-    async fn connect(endpoint: &Endpoint) -> Result<Self, BackupError> {
-        let channel = endpoint.connect().await?;
-        let mut client = Self { channel, token: None };
-        if let Some((name, password)) = &endpoint.user {
-            let request =
-                pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
-            let mut auth = AuthClient::new(client.channel.clone());
-            let answer = auth.authenticate(request).await.map_err(refused(endpoint))?;
-            let token = answer.into_inner().token.parse().map_err(|_| BackupError::Endpoint {
-                endpoint: endpoint.url.clone(),
-                why: "the token it gave cannot be sent".into(),
-            })?;
-            client.token = Some(token);
-        }
-        Ok(client)
-    }
-
-    fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(self.channel.clone())
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
-}
-
 // === impl Endpoint ===
 
 impl Endpoint {
-    async fn connect(&self) -> Result<Channel, BackupError> {
-        let failed = |why: String| BackupError::Endpoint { endpoint: self.url.clone(), why };
-        let wants_tls = self.cacert.is_some() || self.cert.is_some();
-        let url = match self.url.split_once("://") {
-            Some(_) => self.url.clone(),
-            None if self.url.starts_with("unix:") => self.url.clone(),
-            None if wants_tls => format!("https://{}", self.url),
-            None => format!("http://{}", self.url),
+    async fn connect(&self) -> Result<Connection, BackupError> {
+        let failed = |error: kijabi_store_client::Error| BackupError::Endpoint {
+            endpoint: self.url.clone(),
+            why: error.to_string(),
         };
-        let is_https = url.starts_with("https:");
-        let mut target = tonic::transport::Endpoint::from_shared(url)
-            .map_err(|error| failed(error.to_string()))?
-            .connect_timeout(self.dial_timeout)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_while_idle(true);
-        if is_https {
-            target = target.tls_config(self.tls()?).map_err(|error| failed(chain(&error)))?;
+        let identity_files = self.cert.clone().zip(self.key.clone());
+        let tls = TlsFiles { ca_file: self.cacert.clone(), identity_files };
+        let url = tls.url(&self.url);
+        if self.cert.is_some() != self.key.is_some() {
+            return Err(BackupError::Settings("--cert and --key must be given together".into()));
         }
-        target.connect().await.map_err(|error| failed(chain(&error)))
-    }
-
-    fn tls(&self) -> Result<ClientTlsConfig, BackupError> {
-        let read = |path: &PathBuf| std::fs::read(path).map_err(BackupError::io(path));
-        let Some(cacert) = &self.cacert else {
-            let what = "an https endpoint needs --cacert".to_owned();
-            return Err(BackupError::Settings(what));
-        };
-        let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(cacert)?));
-        match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => {
-                tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
-            }
-            (None, None) => {}
-            _ => {
-                let what = "--cert and --key belong together".to_owned();
-                return Err(BackupError::Settings(what));
-            }
+        if url.starts_with("https:") && self.cacert.is_none() {
+            return Err(BackupError::Settings("an https endpoint needs --cacert".into()));
         }
-        Ok(tls)
+        let dialer = Dialer::new(&url, &tls, self.dial_timeout, "kijabi").map_err(failed)?;
+        let mut connection = Connection::new(dialer.connect().await.map_err(failed)?, None);
+        if let Some((name, password)) = &self.user {
+            connection.log_in(name, password).await.map_err(failed)?;
+        }
+        Ok(connection)
     }
-}
-
-/// So that a member that is gone is noticed while nothing comes.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-
-/// An error with its causes, in one line.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

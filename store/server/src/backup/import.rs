@@ -59,7 +59,7 @@ impl Import {
         }
         let member = self.path.join("member");
         if member.join("identity").exists() {
-            let what = format!("{} is a Kijabi member's folder already", self.path.display());
+            let what = format!("{} is a Kijabi member's directory already", self.path.display());
             return Err(BackupError::Settings(what));
         }
         let database = member.join("snap").join("db");

@@ -82,7 +82,7 @@ pub enum BackupError {
     #[error("wal-dir {0:?} exists")]
     WalDirTaken(PathBuf),
     /// There is no member in the folder.
-    #[error("{} is not the data folder of a member", .0.display())]
+    #[error("{} is not the data directory of a member", .0.display())]
     NoMember(PathBuf),
     /// Settings that do not go together.
     #[error("{0}")]

@@ -50,7 +50,9 @@ pub(crate) enum TakeoverError {
         commands: String,
     },
     /// It has no cluster any more.
-    #[error("the etcd member in {0} was removed from its cluster: remove {0}/member to begin anew")]
+    #[error(
+        "the etcd member in {0} was removed from its cluster: remove {0}/member to start afresh"
+    )]
     Removed(String),
 }
 
@@ -95,7 +97,7 @@ pub(crate) fn take_over(config: &Config) -> Result<(), TakeoverError> {
     let moved = moved.and_then(|()| place(config));
     moved.map_err(|error| failed(BackupError::io(&member)(error)))?;
     if let Some(torn) = &made.torn {
-        tracing::warn!(at = torn, "etcd's log breaks off in the middle of a record, as by a crash");
+        tracing::warn!(at = torn, "etcd's WAL ends with a partial record, as after a crash");
     }
     tracing::info!(
         revision = made.revision,

@@ -88,7 +88,7 @@ impl Cluster {
                 Err(RosterError::LeaderChanged) => return Err(EtcdError::LeaderChanged),
                 Err(RosterError::Stopped) => return Err(EtcdError::Stopped),
                 Err(error @ RosterError::Refused(_)) => {
-                    tracing::error!(%error, ?change, "raft refuses a change of members");
+                    tracing::error!(%error, ?change, "raft refused a membership change");
                     return Err(EtcdError::Unhealthy);
                 }
             }
@@ -175,7 +175,7 @@ impl Cluster {
         let timeout = self.0.store.config().election_timeout;
         let next = transfer::successor(seen, self.0.store.member_id(), timeout);
         let Some(next) = next else { return };
-        tracing::info!(to = %format_args!("{next:x}"), "handing over before being removed");
+        tracing::info!(to = %format_args!("{next:x}"), "transferring leadership before being removed");
         if self.0.raft.trigger().transfer_leader(next).await.is_err() {
             return;
         }

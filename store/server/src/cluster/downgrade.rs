@@ -119,8 +119,7 @@ fn parse(text: &str) -> Option<Version> {
 
 /// While this member leads, brings the cluster's version to what it ought to be.
 pub(crate) async fn run(store: Store) {
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut interval = kijabi_base::clock::every(INTERVAL);
     loop {
         interval.tick().await;
         if !store.is_leader() {

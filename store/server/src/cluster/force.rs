@@ -53,6 +53,8 @@ pub(crate) async fn begin_anew(
     });
     let _writes = wal.append(vec![to_disk(entry)?], callback).map_err(io::Error::other)?;
     durable.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-    tracing::warn!("the member begins a cluster of its own; the others must never start again");
+    tracing::warn!(
+        "forcing a new cluster of this member alone; the other members must never start again"
+    );
     Ok(())
 }

@@ -81,7 +81,7 @@ impl Remote {
             Ok(Err(status)) if never_sent(&status) => Attempt::NoLeader,
             // It may have been done: the connection broke, not the change.
             Ok(Err(status)) if !status.message().starts_with("etcdserver: ") => {
-                tracing::warn!(%status, "the leader's answer to a change of members is lost");
+                tracing::warn!(%status, "no response from the leader to a membership change");
                 Attempt::Failed(EtcdError::TimeoutDueToConnectionLost.into())
             }
             Ok(Err(status)) => Attempt::Failed(status),
@@ -169,7 +169,7 @@ impl Membership for MembershipPort {
             return Err(EtcdError::ClusterIdMismatch.into());
         }
         let Some(change) = change else {
-            return Err(Status::new(Code::Unimplemented, "a change that is not known here"));
+            return Err(Status::new(Code::Unimplemented, "unknown membership change"));
         };
         let Changed { members, added, index } = self.0.change_here(&decode(change)?).await?;
         let members = members.into_iter().map(to_wire).collect();

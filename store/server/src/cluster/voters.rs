@@ -127,9 +127,9 @@ async fn make_voter(cluster: &Cluster, id: u64, limit: Duration) {
     voters.insert(id);
     let member_id = format!("{id:x}");
     match seen.replace(&cluster.0.raft, voters, seen.peers.clone()).await {
-        Ok(_) => tracing::info!(member_id, "a member has caught up and votes from now on"),
+        Ok(_) => tracing::info!(member_id, "promoted a learner that has caught up"),
         Err(RosterError::Again | RosterError::NotLeader | RosterError::LeaderChanged) => {}
-        Err(error) => tracing::warn!(member_id, %error, "a member could not be made a voter"),
+        Err(error) => tracing::warn!(member_id, %error, "cannot promote a learner"),
     }
 }
 

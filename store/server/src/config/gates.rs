@@ -84,7 +84,7 @@ const IDLE: &[(&str, &str)] = &[
     ("LeaseCheckpoint", "what leases have left is always kept"),
     ("LeaseCheckpointPersist", "what leases have left is always kept"),
     ("PriorityRequest", "no request passes another"),
-    ("StopGRPCServiceOnDefrag", "requests go on while a member defragments"),
+    ("StopGRPCServiceOnDefrag", "requests continue while a member defragments"),
     ("TxnModeWriteWithSharedBuffer", "it is a detail of etcd's storage"),
 ];
 

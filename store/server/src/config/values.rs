@@ -3,8 +3,8 @@
 //! Owns: parsing them, with the texts Go and etcd give for wrong ones. Must not know: the flags. A
 //! newcomer's trap: Go reads `0x10`, `0b1` and `1_000` as numbers, and so does this.
 
-use std::fmt;
-use std::time::Duration;
+// Differs from etcd: negative durations, which Go takes and etcd then misbehaves on, are refused.
+pub(crate) use kijabi_base::duration::parse as parse_duration;
 
 const SYNTAX: &str = "parse error";
 const RANGE: &str = "value out of range";
@@ -45,72 +45,6 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
         _ => Err(SYNTAX.into()),
     }
-}
-
-/// Why a text is no Go duration; the texts are Go's.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DurationError {
-    Invalid(String),
-    NoUnit(String),
-    UnknownUnit { unit: String, text: String },
-    Negative(String),
-}
-
-impl fmt::Display for DurationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid(text) => write!(f, "time: invalid duration \"{text}\""),
-            Self::NoUnit(text) => write!(f, "time: missing unit in duration \"{text}\""),
-            Self::UnknownUnit { unit, text } => {
-                write!(f, "time: unknown unit \"{unit}\" in duration \"{text}\"")
-            }
-            Self::Negative(text) => write!(f, "time: negative duration \"{text}\""),
-        }
-    }
-}
-
-/// A Go duration (`1h30m`, `500ms`).
-// Differs from etcd: negative durations, which Go takes and etcd then misbehaves on, are refused.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
-    let invalid = || DurationError::Invalid(text.to_owned());
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    if rest == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let unit = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let seconds = match &rest[..unit] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            "" => return Err(DurationError::NoUnit(text.to_owned())),
-            unit => {
-                let (unit, text) = (unit.to_owned(), text.to_owned());
-                return Err(DurationError::UnknownUnit { unit, text });
-            }
-        };
-        rest = &rest[unit..];
-        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| invalid())?;
-        total = total.checked_add(part).ok_or_else(invalid)?;
-    }
-    // Go counts nanoseconds in 63 bits.
-    if total.as_nanos() > i64::MAX as u128 {
-        return Err(invalid());
-    }
-    if text.starts_with('-') && !total.is_zero() {
-        return Err(DurationError::Negative(text.to_owned()));
-    }
-    Ok(total)
 }
 
 /// A list separated by commas; empty = none.
@@ -179,36 +113,6 @@ pub(super) fn host_port(authority: &str) -> Option<(&str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_gos() {
-        for (text, milliseconds) in [
-            ("1h30m", Some(5_400_000)),
-            ("500ms", Some(500)),
-            ("1.5s", Some(1_500)),
-            ("0", Some(0)),
-            ("-0s", Some(0)),
-            ("+2s", Some(2_000)),
-            ("", None),
-            ("5", None),
-            ("5x", None),
-            ("s", None),
-            ("-5s", None),
-            ("1e400h", None),
-            ("9999999h", None),
-        ] {
-            let parsed = parse_duration(text).ok().map(|duration| duration.as_millis());
-            assert_eq!(parsed, milliseconds, "{text}");
-        }
-        let texts = [
-            ("5", "time: missing unit in duration \"5\""),
-            ("5x", "time: unknown unit \"x\" in duration \"5x\""),
-            ("x", "time: invalid duration \"x\""),
-        ];
-        for (text, expected) in texts {
-            assert_eq!(parse_duration(text).unwrap_err().to_string(), expected);
-        }
-    }
 
     #[test]
     fn numbers_are_gos() {

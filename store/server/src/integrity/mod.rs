@@ -90,8 +90,7 @@ impl Comparison {
     /// Compares until the member stops.
     pub(crate) async fn run(self) {
         let mut reports = Reports::of(self.store.config());
-        let mut interval = tokio::time::interval(reports.shortest().max(INTERVAL_MIN));
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = clock::every(reports.shortest().max(INTERVAL_MIN));
         loop {
             interval.tick().await;
             let compared = self.compare().await;
@@ -156,18 +155,23 @@ impl Comparison {
             }
             // Each looks after itself.
             Verdict::OthersDiffer(ids) => {
-                tracing::error!(?ids, "members have other data than most; they have to recover");
+                tracing::error!(
+                    ?ids,
+                    "some members' data differs from the majority's; they must recover"
+                );
             }
             Verdict::Unclear => {
-                tracing::error!("members have different data, and too few can be asked");
+                tracing::error!("members' data differs, and too few answer to find a majority");
             }
             Verdict::Odd(right) => {
-                tracing::error!("this member has other data than most members: it stops serving");
+                tracing::error!("this member's data differs from the majority's; it stops serving");
                 integrity.lost();
                 self.recover(&right).await;
             }
             Verdict::NoMajority => {
-                tracing::error!("no data is that of most members: the CORRUPT alarm is raised");
+                tracing::error!(
+                    "no majority of members has the same data; raising the CORRUPT alarm"
+                );
                 self.raise().await;
             }
         }
@@ -181,12 +185,12 @@ impl Comparison {
         if self.store.is_leader() {
             // What it decides on is wrong, too. It will know of the new leader when it looks again.
             if let Err(error) = self.route.raft().trigger().transfer_leader(source.0).await {
-                tracing::warn!(%error, "the leadership could not be handed over");
+                tracing::warn!(%error, "leadership transfer failed");
             }
             return;
         }
         match refetch::fetch(&source.1, &self.applier).await {
-            Ok(()) => tracing::warn!("the state of another member has taken this one's place"),
+            Ok(()) => tracing::warn!("replaced this member's state with another member's"),
             Err(error) => tracing::error!(%error, "the state could not be fetched; trying again"),
         }
     }

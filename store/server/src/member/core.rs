@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use kijabi_base::panics::Panic;
+use kijabi_base::supervisor;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::wal::Wal;
 use tokio::sync::watch;
@@ -40,8 +42,19 @@ pub(super) struct Core {
 // === impl Core ===
 
 impl Core {
-    /// Starts everything between Raft and the services.
+    /// Starts everything between Raft and the services. A panic in any of it stops the member, which
+    /// would otherwise serve without, for example, expiring leases.
     pub(super) fn run(opened: Opened, shutdown: &Shutdown, fatal: &Fatal) -> (Parts, Self) {
+        let (stopping, owner) = (shutdown.clone(), fatal.clone());
+        let on_panic = move |panic: &Panic| {
+            if !stopping.is_triggered() {
+                owner.stop(panic.to_string());
+            }
+        };
+        supervisor::adopt(on_panic, || Self::start(opened, shutdown, fatal))
+    }
+
+    fn start(opened: Opened, shutdown: &Shutdown, fatal: &Fatal) -> (Parts, Self) {
         let (halt, peer_stop, contact) = (Shutdown::new(), Shutdown::new(), Contact::default());
         let (store, size) = run_store(&opened, &contact, shutdown, &halt, fatal);
         let Opened {

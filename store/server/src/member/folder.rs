@@ -17,7 +17,7 @@ use crate::identity;
 
 /// A folder that no member starts on; the text says what to do.
 #[derive(Debug, thiserror::Error)]
-#[error("data folder {}: {what}", dir.display())]
+#[error("data directory {}: {what}", dir.display())]
 pub(super) struct FolderError {
     dir: PathBuf,
     what: String,
@@ -52,7 +52,7 @@ pub(super) fn look(config: &Config) -> Result<Found, Cause> {
         if names.iter().any(|name| name.starts_with(KEPT)) {
             return Ok(Found::TakenOver);
         }
-        return refuse("a restore or an import into it was cut off: do it again".to_owned());
+        return refuse("a restore or an import into it was interrupted: run it again".to_owned());
     }
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
     let logs = self::names(&wal_dir);
@@ -60,7 +60,7 @@ pub(super) fn look(config: &Config) -> Result<Found, Cause> {
     // One that is being taken over has both logs for a while.
     if logs.iter().any(|name| wal::is_file_name(name)) && !(is_etcds && has(STAGING)) {
         return refuse(format!(
-            "there is a member's log in {}, but {} is missing: restore all of it, or remove the log and {} to begin anew",
+            "there is a member's log in {}, but {} is missing: restore all of it, or remove the log and {} to start afresh",
             wal_dir.display(),
             member.join("identity").display(),
             member.display()
@@ -71,7 +71,7 @@ pub(super) fn look(config: &Config) -> Result<Found, Cause> {
     }
     if logs.iter().any(|name| etcd_wal::is_file_name(name)) {
         return refuse(format!(
-            "there is an etcd member's log in {}, but {} is missing: restore all of it, or remove the log to begin anew",
+            "there is an etcd member's log in {}, but {} is missing: restore all of it, or remove the log to start afresh",
             wal_dir.display(),
             member.join("snap").join("db").display()
         ));
@@ -87,7 +87,8 @@ fn foreign(dir: &Path, names: &[String]) -> Option<String> {
     let has = |name: &str| names.iter().any(|found| found == name);
     if has("proxy") {
         let proxy = dir.join("proxy");
-        let what = "it is the folder of an etcd v2 proxy, which no version since 3.6 runs: remove";
+        let what =
+            "it is the directory of an etcd v2 proxy, which no version since 3.6 runs: remove";
         return Some(format!("{what} {} to start a member here", proxy.display()));
     }
     if has("snap") && has("wal") {
@@ -97,11 +98,11 @@ fn foreign(dir: &Path, names: &[String]) -> Option<String> {
     }
     let store = dir.join("store");
     if store.join(PLACE).exists() && (has("pki") || has("admin.conf")) {
-        let what = "it is the folder of a whole cluster (kijabi up): its store is --data-dir";
+        let what = "it is the directory of a whole cluster (kijabi up): its store is --data-dir";
         return Some(format!("{what} {}", store.display()));
     }
     let is_rocksdb = has("CURRENT") && names.iter().any(|name| name.starts_with("MANIFEST-"));
-    is_rocksdb.then(|| "it has the database of another program: use an empty folder".to_owned())
+    is_rocksdb.then(|| "it has the database of another program: use an empty directory".to_owned())
 }
 
 /// Makes the folder one that a member can start on. The caller has locked it.
@@ -130,7 +131,7 @@ pub(super) fn check_known(dir: &Path, has_state: bool) -> Result<(), FolderError
         return Ok(());
     }
     let what = format!(
-        "there is a member's state, but {} is missing: restore all of it, or remove {} to begin anew",
+        "there is a member's state, but {} is missing: restore all of it, or remove {} to start afresh",
         identity.display(),
         dir.join(PLACE).display()
     );
@@ -196,7 +197,7 @@ mod tests {
                 &["member/wal/0000000000000000-0000000000000000.wal"],
                 "/data/member/snap/db is missing: restore all of it",
             ),
-            (&["member.new/snap/state-1/CURRENT"], "was cut off: do it again"),
+            (&["member.new/snap/state-1/CURRENT"], "was interrupted: run it again"),
             (&["proxy/cluster"], "remove /data/proxy to start a member here"),
             (
                 &["snap/db", "wal/0000000000000000-0000000000000000.wal"],
@@ -209,7 +210,7 @@ mod tests {
             (&["CURRENT", "MANIFEST-000005", "000004.sst"], "the database of another program"),
         ] {
             let refused = found(files).unwrap_err();
-            assert!(refused.starts_with("data folder /data: "), "{refused}");
+            assert!(refused.starts_with("data directory /data: "), "{refused}");
             assert!(refused.contains(expected), "{refused}");
             assert_eq!(refused.lines().count(), 1);
         }

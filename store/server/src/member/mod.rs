@@ -145,7 +145,7 @@ async fn stop(parts: Parts) {
     }
     halt.trigger();
     if let Err(error) = raft.shutdown().await {
-        tracing::warn!(%error, "raft did not end as it should");
+        tracing::warn!(%error, "raft did not shut down cleanly");
     }
     drop(crew);
     hashes.end().await;
@@ -153,8 +153,8 @@ async fn stop(parts: Parts) {
     match tasks::blocking(move || state.flush()).await {
         Ok(Ok(())) => {}
         // Nothing is lost: the log has it all.
-        Ok(Err(error)) => tracing::warn!(%error, "the state was not flushed"),
-        Err(error) => tracing::warn!(%error, "the state was not flushed"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot flush the state"),
+        Err(error) => tracing::warn!(%error, "cannot flush the state"),
     }
     let _ = tasks::blocking(move || wal.close()).await;
     lines::closing(&config, true);

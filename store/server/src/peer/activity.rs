@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kijabi_base::backoff::Backoff;
 use kijabi_base::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -80,10 +81,11 @@ impl Activity {
         let now = clock::now();
         {
             let mut complaints = self.complaints.lock();
+            let backoff = Backoff { min: COMPLAINT_INTERVAL, max: COMPLAINT_INTERVAL_MAX };
             let pause = match complaints.get(&member_id) {
                 Some((last, pause)) if now.duration_since(*last) < *pause => return,
-                Some((_, pause)) => (*pause * 2).min(COMPLAINT_INTERVAL_MAX),
-                None => COMPLAINT_INTERVAL,
+                Some((_, pause)) => backoff.after(*pause),
+                None => backoff.min,
             };
             complaints.insert(member_id, (now, pause));
         }

@@ -338,7 +338,7 @@ impl Peer for PeerPort {
             }
         }
         let snapshot = incoming.end().await.map_err(|error| {
-            tracing::warn!(%error, "a snapshot was not taken");
+            tracing::warn!(%error, "rejected a received snapshot");
             Status::data_loss(error.to_string())
         })?;
         let installed = self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot });

@@ -87,7 +87,7 @@ impl Vouchers {
         if replaced {
             tracing::warn!(
                 sender = %format_args!("{sender:x}"),
-                "no other member answers: taking the sender for a new one"
+                "no other member answers; treating the sender as a new member"
             );
             self.0.vouched.lock().insert(sender);
         }

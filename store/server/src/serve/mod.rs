@@ -144,7 +144,7 @@ pub(crate) async fn run(bound: Bound, service: Service, shutdown: Shutdown) {
             Ok(accepted) => accepted,
             Err(error) => {
                 // Out of descriptors, or a connection that was reset before it was accepted.
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 continue;
             }

@@ -35,6 +35,6 @@ pub(crate) fn stamp(store: &Store, header: &mut Option<ResponseHeader>) {
 
 /// An outcome of another kind than the command's: cannot be, but is not worth a panic.
 pub(crate) fn mismatch(outcome: &Outcome) -> Status {
-    tracing::error!(?outcome, "an outcome does not fit its command");
+    tracing::error!(?outcome, "unexpected result type for a command");
     Status::internal("etcdserver: outcome does not fit the request")
 }

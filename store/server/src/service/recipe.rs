@@ -369,7 +369,7 @@ impl Drop for Candidate {
         tasks::spawn("leaving a queue", async move {
             // If this fails, the key goes with its lease.
             if let Err(status) = recipe.delete(&caller, &key, created).await {
-                tracing::warn!(%status, "a key of a lock that nobody waits for was not deleted");
+                tracing::warn!(%status, "cannot delete the key of an abandoned lock");
             }
         });
     }

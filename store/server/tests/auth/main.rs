@@ -234,7 +234,7 @@ async fn no_password_and_no_token_is_ever_written_down() {
         ("Debug".to_owned(), debug.into_bytes()),
     ];
     files(&world.dir.path().join("data"), &mut places);
-    assert!(places.len() > 5, "the data folder could not be read");
+    assert!(places.len() > 5, "the data directory could not be read");
     for (place, content) in &places {
         for what in [PASSWORD, secret] {
             let found = content.windows(what.len()).any(|window| window == what.as_bytes());

@@ -345,7 +345,7 @@ async fn a_start_that_fails_is_one_clear_line_and_damages_nothing() {
     client.put("a", "1", None).await.unwrap();
     let locked = Member::start(config(dir.path())).await.err().unwrap().to_string();
     let data = dir.path().join("data");
-    assert_eq!(locked, format!("data folder {} is locked by another process", data.display()));
+    assert_eq!(locked, format!("data directory {} is locked by another process", data.display()));
     let address = member.client_addrs()[0];
     let elsewhere = dir.path().join("elsewhere");
     let taken = Config {
@@ -360,7 +360,7 @@ async fn a_start_that_fails_is_one_clear_line_and_damages_nothing() {
     std::fs::write(&file, "").unwrap();
     let unusable = Config { data_dir: file.clone(), ..config(dir.path()) };
     let unusable = Member::start(unusable).await.err().unwrap().to_string();
-    let expected = format!("data folder {} cannot be used: File exists", file.display());
+    let expected = format!("data directory {} cannot be used: File exists", file.display());
     assert!(unusable.starts_with(&expected), "{unusable}");
     assert_eq!(client.get("a", None).await.unwrap().kvs()[0].value_str().unwrap(), "1");
     member.shutdown().await;

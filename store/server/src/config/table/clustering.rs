@@ -12,18 +12,18 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("initial-cluster-state", "new",
         "'new' for the first members of a cluster, 'existing' to join one. Ignored once there is data.", FlagType::Text,
         |d, v| set(&mut d.config.initial_cluster_existing, word(v, &["new", "existing"])? == "existing")),
-    flag("initial-cluster-token", "etcd-cluster", "What keeps clusters apart that were started alike.", FlagType::Text,
+    flag("initial-cluster-token", "etcd-cluster", "Token that distinguishes clusters with the same initial configuration.", FlagType::Text,
         |d, v| set(&mut d.config.initial_cluster_token, v.to_owned())),
     flag("advertise-client-urls", "http://localhost:2379", "URLs given to clients.", FlagType::Text,
         |d, v| if v.is_empty() { Ok(()) } else { set(&mut d.config.advertise_client_urls, parse_urls(v)?) }),
     flag("strict-reconfig-check", "true", "Refuse changes of membership that endanger the quorum.", FlagType::Bool,
         |d, v| set(&mut d.config.strict_reconfig_check, parse_bool(v)?)),
-    flag("pre-vote", "true", "Precede an election by a trial that disturbs nobody.", FlagType::Bool,
+    flag("pre-vote", "true", "Use Raft's pre-vote phase.", FlagType::Bool,
         |d, v| set(&mut d.config.pre_vote, parse_bool(v)?)),
-    flag("auto-compaction-retention", "0", "What automatic compaction keeps; 0 = there is none.", FlagType::Text,
+    flag("auto-compaction-retention", "0", "Retention of automatic compaction (0 = disabled).", FlagType::Text,
         |d, v| set(&mut d.compaction_retention, v.to_owned())),
     flag("auto-compaction-mode", "periodic",
-        "What the retention counts: 'periodic' a time (5m; hours if without a unit), 'revision' revisions.", FlagType::Text,
+        "Unit of the retention: 'periodic' for a duration (5m; hours without a unit), 'revision' for revisions.", FlagType::Text,
         |d, v| set(&mut d.compaction_mode, v.to_owned())),
 ];
 
@@ -38,21 +38,21 @@ pub(super) const DISCOVERY: &[Flag] = &[
         .refused(NO_DISCOVERY),
     flag("discovery-endpoints", "", "Endpoints of the discovery service.", FlagType::Text, |_, _| Ok(()))
         .refused(NO_DISCOVERY),
-    flag("discovery-dial-timeout", "2s", "Time to connect to it.", FlagType::Duration, |_, v| only(duration(v)))
+    flag("discovery-dial-timeout", "2s", "Dial timeout for the discovery service.", FlagType::Duration, |_, v| only(duration(v)))
         .idle(NO_DISCOVERY),
-    flag("discovery-request-timeout", "5s", "Time for a request to it.", FlagType::Duration, |_, v| only(duration(v)))
+    flag("discovery-request-timeout", "5s", "Request timeout for the discovery service.", FlagType::Duration, |_, v| only(duration(v)))
         .idle(NO_DISCOVERY),
-    flag("discovery-keepalive-time", "2s", "Silence after which it is pinged.", FlagType::Duration, |_, v| only(duration(v)))
+    flag("discovery-keepalive-time", "2s", "Keep-alive interval for the discovery service.", FlagType::Duration, |_, v| only(duration(v)))
         .idle(NO_DISCOVERY),
-    flag("discovery-keepalive-timeout", "6s", "Time it has to answer a ping.", FlagType::Duration, |_, v| only(duration(v)))
+    flag("discovery-keepalive-timeout", "6s", "Keep-alive timeout for the discovery service.", FlagType::Duration, |_, v| only(duration(v)))
         .idle(NO_DISCOVERY),
-    flag("discovery-insecure-transport", "true", "Talk to it without TLS.", FlagType::Bool, |_, v| only(parse_bool(v)))
+    flag("discovery-insecure-transport", "true", "Connect to the discovery service without TLS.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle(NO_DISCOVERY),
     flag("discovery-insecure-skip-tls-verify", "false", "Do not verify its certificate.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle(NO_DISCOVERY),
-    flag("discovery-cert", "", "Certificate to show it.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
+    flag("discovery-cert", "", "Client certificate for the discovery service.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-key", "", "The certificate's key.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
-    flag("discovery-cacert", "", "Those who sign its certificate.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
+    flag("discovery-cacert", "", "CA file of the discovery service.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-user", "", "User at the discovery service.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-password", "", "The user's password.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-fallback", "exit", "What to do if discovery fails.", FlagType::Text,

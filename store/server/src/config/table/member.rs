@@ -7,15 +7,15 @@ use crate::config::values::{parse_bool, parse_signed, parse_unsigned, parse_urls
 const NO_BBOLT: &str = "the state is kept by RocksDB, which has no such setting";
 const NO_RAFTHTTP: &str =
     "members ping each other, and one that does not answer within an election timeout is given up";
-const NO_FILES: &str = "old log files and snapshots go as soon as nobody needs them";
+const NO_FILES: &str = "old log files and snapshots are deleted once they are not needed";
 
 #[rustfmt::skip]
 pub(super) const FLAGS: &[Flag] = &[
     flag("name", "default", "Human-readable name of this member.", FlagType::Text,
         |d, v| set(&mut d.config.name, v.to_owned())),
-    flag("data-dir", "${name}.etcd", "Folder of the data.", FlagType::Text,
+    flag("data-dir", "${name}.etcd", "Data directory.", FlagType::Text,
         |d, v| set(&mut d.data_dir, path(v))),
-    flag("wal-dir", "", "Folder of the Raft log, if not in the data folder.", FlagType::Text,
+    flag("wal-dir", "", "Directory of the Raft log, if not in the data directory.", FlagType::Text,
         |d, v| set(&mut d.config.wal_dir, path(v))),
     flag("snapshot-count", "100000", "Committed entries between two snapshots of the state.", FlagType::Text,
         |d, v| set(&mut d.config.snapshot_entries, unsigned(v)?)),
@@ -63,26 +63,26 @@ pub(super) const FLAGS: &[Flag] = &[
         |d, v| set(&mut d.config.max_request_bytes, size(v)?)),
     flag("max-concurrent-streams", "4294967295", "Most streams a client may have open on one connection.", FlagType::Text,
         |d, v| set(&mut d.config.max_concurrent_streams, parse_unsigned(v, u64::from(u32::MAX))? as u32)),
-    flag("grpc-keepalive-min-time", "5s", "A client that pings more often than this is sent away.", FlagType::Duration,
+    flag("grpc-keepalive-min-time", "5s", "Minimum interval between a client's pings.", FlagType::Duration,
         |d, v| set(&mut d.config.keep_alive.min_time, duration(v)?))
         .idle("pings are bounded by their number in a second, not by the time between two"),
-    flag("grpc-keepalive-interval", "2h", "Silence of a client after which it is pinged (0 = never).", FlagType::Duration,
+    flag("grpc-keepalive-interval", "2h", "Idle time after which a client is pinged (0 = never).", FlagType::Duration,
         |d, v| set(&mut d.config.keep_alive.interval, duration(v)?)),
     flag("grpc-keepalive-timeout", "20s", "Time a client has to answer a ping (0 = never ping).", FlagType::Duration,
         |d, v| set(&mut d.config.keep_alive.timeout, duration(v)?)),
-    flag("socket-reuse-port", "false", "Let several processes listen on the same port.", FlagType::Bool,
+    flag("socket-reuse-port", "false", "Set SO_REUSEPORT on listeners.", FlagType::Bool,
         |d, v| set(&mut d.config.socket.reuse_port, parse_bool(v)?)),
-    flag("socket-reuse-address", "false", "Take a port whose last connections are still closing.", FlagType::Bool,
+    flag("socket-reuse-address", "false", "Set SO_REUSEADDR on listeners.", FlagType::Bool,
         |d, v| set(&mut d.config.socket.reuse_address, parse_bool(v)?)),
     flag("enable-grpc-gateway", "true", "Answer JSON over HTTP on /v3/.", FlagType::Bool,
         |d, v| set(&mut d.config.enable_grpc_gateway, parse_bool(v)?)),
-    flag("raft-read-timeout", "5s", "Silence of another member after which its connection is given up.", FlagType::Duration,
+    flag("raft-read-timeout", "5s", "Read timeout of peer connections.", FlagType::Duration,
         |d, v| set(&mut d.config.raft_read_timeout, duration(v)?))
         .idle(NO_RAFTHTTP),
-    flag("raft-write-timeout", "5s", "Time for a write to another member.", FlagType::Duration,
+    flag("raft-write-timeout", "5s", "Write timeout of peer connections.", FlagType::Duration,
         |d, v| set(&mut d.config.raft_write_timeout, duration(v)?))
         .idle(NO_RAFTHTTP),
-    flag("feature-gates", "", "Features on trial, as Name=true,Other=false.", FlagType::Text,
+    flag("feature-gates", "", "Feature gates, as Name=true,Other=false.", FlagType::Text,
         // What is said later only changes what it names.
         |d, v| {
             let before = std::mem::take(&mut d.feature_gates);
@@ -90,7 +90,7 @@ pub(super) const FLAGS: &[Flag] = &[
         }),
     flag("config-file", "", "A YAML file with the same names; all other settings are then ignored.", FlagType::Text,
         |_, _| Ok(())),
-    flag("v2-deprecation", "write-only", "Stage of the end of etcd's API v2.", FlagType::Text,
+    flag("v2-deprecation", "write-only", "Deprecation stage of etcd's API v2.", FlagType::Text,
         |_, v| {
             for stage in v.split(',') {
                 word(stage, &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"])
@@ -98,5 +98,5 @@ pub(super) const FLAGS: &[Flag] = &[
             }
             Ok(())
         })
-        .idle("the API v2 is gone, as it is in etcd whatever this says"),
+        .idle("the API v2 is never served, as in etcd"),
 ];

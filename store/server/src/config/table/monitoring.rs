@@ -47,7 +47,7 @@ pub(super) const LOGGING: &[Flag] = &[
         }),
     flag("enable-log-rotation", "false", "Rotate the one file among the outputs.", FlagType::Bool,
         |d, v| set(&mut d.log_rotation, parse_bool(v)?)),
-    flag("log-rotation-config-json", ROTATION, "How it is rotated.", FlagType::Text,
+    flag("log-rotation-config-json", ROTATION, "Log rotation settings, as JSON.", FlagType::Text,
         |d, v| set(&mut d.log_rotation_json, v.to_owned())),
     flag("warning-unary-request-duration", "300ms", "A unary request slower than this is logged.", FlagType::Duration,
         // etcd takes zero for the default.
@@ -63,11 +63,11 @@ const NO_TRACES: &str = "no traces are exported";
 pub(super) const TRACING: &[Flag] = &[
     flag("enable-distributed-tracing", "false", "Export traces by OpenTelemetry.", FlagType::Bool, |_, v| only(parse_bool(v)))
         .idle(NO_TRACES),
-    flag("distributed-tracing-address", "localhost:4317", "Where they are sent.", FlagType::Text, |_, _| Ok(()))
+    flag("distributed-tracing-address", "localhost:4317", "Address of the trace collector.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
-    flag("distributed-tracing-service-name", "etcd", "The service's name in them.", FlagType::Text, |_, _| Ok(()))
+    flag("distributed-tracing-service-name", "etcd", "Service name in traces.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
-    flag("distributed-tracing-instance-id", "", "The instance's id in them.", FlagType::Text, |_, _| Ok(()))
+    flag("distributed-tracing-instance-id", "", "Instance id in traces.", FlagType::Text, |_, _| Ok(()))
         .idle(NO_TRACES),
     flag("distributed-tracing-sampling-rate", "0", "Samples in a million spans.", FlagType::Text, |_, v| only(parse_signed(v)))
         .idle(NO_TRACES),
@@ -102,7 +102,7 @@ pub(super) const FEATURES: &[Flag] = &[
         .idle("the state is compacted while the member runs; there is nothing to gain at the start"),
     flag("max-learners", "1", "Most learners at a time.", FlagType::Text,
         |d, v| set(&mut d.config.max_learners, size(v)?)),
-    flag("downgrade-check-time", "5s", "Time between two looks at whether a downgrade is done.", FlagType::Duration,
+    flag("downgrade-check-time", "5s", "Interval between downgrade status checks.", FlagType::Duration,
         |_, v| only(duration(v)))
         .idle("there is no earlier version to go back to"),
     flag("snapshot-catchup-entries", "5000", "Entries kept behind a snapshot for members that are slow.", FlagType::Text,
@@ -111,8 +111,8 @@ pub(super) const FEATURES: &[Flag] = &[
 
 #[rustfmt::skip]
 pub(super) const UNSAFE: &[Flag] = &[
-    flag("force-new-cluster", "false", "Begin a cluster of this member alone with the data it has.", FlagType::Bool,
+    flag("force-new-cluster", "false", "Force a new one-member cluster from this member's data.", FlagType::Bool,
         |d, v| set(&mut d.config.force_new_cluster, parse_bool(v)?)),
-    flag("unsafe-no-fsync", "false", "Do not wait for the disk.", FlagType::Bool, |_, v| only(parse_bool(v)))
-        .idle("what is acknowledged is on the disk"),
+    flag("unsafe-no-fsync", "false", "Disable fsync.", FlagType::Bool, |_, v| only(parse_bool(v)))
+        .idle("acknowledged writes are always synced"),
 ];

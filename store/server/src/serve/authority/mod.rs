@@ -56,7 +56,7 @@ impl<S> Lenient<S> {
         }
         let Some(patience) = &mut self.patience else { return Ok(()) };
         if patience.as_mut().poll(context).is_ready() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client says nothing"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client sent no data"));
         }
         Ok(())
     }

@@ -61,7 +61,7 @@ impl Authorities {
                 _ => keys::objection(parsed.public_key()),
             };
             if let Some(objection) = objection {
-                objections.push(format!("authority \"{}\": {objection}", parsed.subject()));
+                objections.push(format!("CA \"{}\": {objection}", parsed.subject()));
                 continue;
             }
             let anchor = webpki::anchor_from_trusted_cert(certificate).map_err(wrong)?.to_owned();
@@ -76,7 +76,7 @@ impl Authorities {
             return Err(unusable(path, objections.join("; ")));
         }
         for why in objections {
-            tracing::warn!(path = %path.display(), why, "an authority is not trusted");
+            tracing::warn!(path = %path.display(), why, "ignoring a CA certificate");
         }
         Ok(read)
     }

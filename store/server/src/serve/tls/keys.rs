@@ -24,10 +24,10 @@ pub(super) fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     match key.parsed() {
         Ok(PublicKey::RSA(rsa)) => match rsa.key_size() {
             bits if bits < RSA_BITS_MIN => Some(format!(
-                "an RSA key of {bits} bits is too weak to be used; {RSA_BITS_MIN} bits are the least"
+                "an RSA key of {bits} bits is too weak to be used; the minimum is {RSA_BITS_MIN} bits"
             )),
             bits if bits > RSA_BITS_MAX => Some(format!(
-                "an RSA key of {bits} bits cannot be used; {RSA_BITS_MAX} bits are the most"
+                "an RSA key of {bits} bits cannot be used; the maximum is {RSA_BITS_MAX} bits"
             )),
             _ => None,
         },

@@ -52,7 +52,7 @@ fn remark(path: &Path, certificate: &X509Certificate<'_>, provider: &CryptoProvi
     if Terms::of(certificate).is_ok_and(|terms| terms.check_time(now).is_err()) {
         let validity = certificate.validity();
         let (from, until) = (validity.not_before, validity.not_after);
-        tracing::warn!(%path, %from, %until, "the certificate does not count now; nobody will take it");
+        tracing::warn!(%path, %from, %until, "the certificate has expired or is not yet valid");
     }
     let signed_with = issuer::algorithm(certificate.as_raw()).unwrap_or_default();
     let known = provider.signature_verification_algorithms.all;
@@ -66,7 +66,7 @@ fn objection(certificate: &X509Certificate<'_>) -> Option<String> {
     let key = certificate.public_key();
     keys::objection(key).or_else(|| match key.parsed() {
         Ok(PublicKey::RSA(rsa)) if rsa.key_size() > OWN_RSA_BITS_MAX => Some(format!(
-            "an RSA key of {} bits cannot be used for a member; {OWN_RSA_BITS_MAX} bits are the most",
+            "an RSA key of {} bits cannot be used for a member; the maximum is {OWN_RSA_BITS_MAX} bits",
             rsa.key_size()
         )),
         _ => None,

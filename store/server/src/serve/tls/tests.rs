@@ -328,7 +328,7 @@ fn what_cannot_be_used_is_said_at_the_start() {
         started.err().map(|error| error.to_string()).unwrap_or_default()
     };
     let path = |name: &str| folder.file(name).display().to_string();
-    let weak = "an RSA key of 1024 bits is too weak to be used; 2048 bits are the least";
+    let weak = "an RSA key of 1024 bits is too weak to be used; the minimum is 2048 bits";
     let curve = "a key on the curve P-521 cannot be used; P-256 and P-384 can";
     assert_eq!(start(&folder.member("weak", None)), format!("{}: {weak}", path("weak.crt")));
     assert_eq!(start(&folder.member("p521", None)), format!("{}: {curve}", path("p521.crt")));

@@ -44,7 +44,7 @@ impl Rules {
         let mut allowed_hosts = Vec::new();
         for host in &files.allowed_hostnames {
             let name = ServerName::try_from(host.clone()).map_err(|_| {
-                settings("allowed hostname", &format!("\"{host}\" is no host name"))
+                settings("allowed hostname", &format!("\"{host}\" is not a valid host name"))
             })?;
             allowed_hosts.push(name);
         }
