@@ -51,7 +51,7 @@ use crate::type_checks;
 use crate::usage::Usage;
 use crate::version::GIT_VERSION;
 
-/// How often it is looked whether the caches are filled.
+/// Poll interval while caches fill.
 const FILL_POLL: Duration = Duration::from_millis(200);
 
 /// Why a server cannot start.
@@ -99,6 +99,8 @@ pub struct ApiServer {
     loopback: Loopback,
     shutdown: Shutdown,
     ended: Shutdown,
+    #[cfg(test)]
+    pub(crate) registry: Arc<Registry>,
 }
 
 impl ApiServer {
@@ -134,33 +136,31 @@ impl ApiServer {
         let served = definitions.served();
         let filters = filters(&config, &backend, &bootstrap, &served, &shutdown)?;
         let filters = Arc::new(filters);
-        tasks::spawn("definitions", definitions.run(shutdown.child()));
-        let checks = type_checks::run(backend.registry.clone(), loopback.clone(), shutdown.child());
-        tasks::spawn("policy-type-checks", checks);
+        let owner = backend.registry.owner();
+        owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
         backend.aggregation.run(&loopback, published(&config, certificates), &shutdown);
-        let Backend { registry, services, flows, ranges, .. } = backend;
-        let upkeep = ranges.run(registry.clone(), loopback.clone(), shutdown.child());
-        tasks::spawn("service-ranges", upkeep);
-        tasks::spawn("seats", FlowControl::run(flows, shutdown.child()));
-        let levels =
-            FlowControl::keep_objects(registry.clone(), loopback.clone(), shutdown.child());
-        tasks::spawn("priority-levels", levels);
-        let repair = Repair::new(services, registry.clone());
-        tasks::spawn("service-repair", repair_when_filled(registry, repair, shutdown.child()));
-        let bootstrapping = tasks::spawn("bootstrap", bootstrap.run(shutdown.child()));
+        backend.start_controllers(&loopback, &shutdown);
+        let bootstrapping =
+            owner.spawn("bootstrap", &shutdown, move |stop| bootstrap.clone().run(stop));
+        let serving = server::spawn((listener, local_addr), tls, filters, owner, &shutdown);
         let ended = Shutdown::new();
-        let (serving, at_end) =
-            (server::spawn(listener, tls, filters, shutdown.clone()), ended.clone());
-        tasks::spawn("apiserver-end", async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "the listener ended");
-            }
-            if let Err(error) = bootstrapping.await {
-                tracing::error!(%error, "the upkeep of the cluster's own objects ended");
-            }
+        let (stop, at_end) = (shutdown.clone(), ended.clone());
+        tasks::detach("apiserver-end", async move {
+            // Both are restarted after a panic. A server that cannot listen any more stops.
+            let _ = serving.await;
+            stop.trigger();
+            let _ = bootstrapping.await;
             at_end.trigger();
         });
-        Ok(Self { local_addr, pki, loopback, shutdown, ended })
+        Ok(Self {
+            local_addr,
+            pki,
+            loopback,
+            shutdown,
+            ended,
+            #[cfg(test)]
+            registry: backend.registry,
+        })
     }
 
     /// Where it listens.
@@ -213,7 +213,7 @@ impl Backend {
         shutdown: &Shutdown,
     ) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
-        let registry = Registry::new(store_client(config, shutdown)?, shutdown.child())?;
+        let registry = registry(config, shutdown)?;
         let policy = policy_of(config, &registry);
         let policies = config.admission.policies()?;
         for (group, plural, view) in policies.views() {
@@ -243,7 +243,7 @@ impl Backend {
         let tokens = Arc::new(tokens.extending_expiration(config.extend_token_expiration));
         let settings = &config.authentication;
         let (bearers, anonymous) = settings.bearers(tokens, config.anonymous_auth, &objects)?;
-        bearers.prepare(shutdown);
+        bearers.prepare(registry.owner(), shutdown);
         let bearers = Arc::new(bearers);
         let proxies = settings.request_headers.clone();
         let nodes = Nodes::new(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
@@ -267,6 +267,31 @@ impl Backend {
             flows,
             ranges,
         })
+    }
+
+    /// Starts the controllers that run inside the server.
+    fn start_controllers(&self, loopback: &Loopback, shutdown: &Shutdown) {
+        let owner = self.registry.owner();
+        let parts = || (self.registry.clone(), loopback.clone());
+        let (registry, client) = parts();
+        owner.spawn("policy-type-checks", shutdown, move |stop| {
+            type_checks::run(registry.clone(), client.clone(), stop)
+        });
+        let ((registry, client), ranges) = (parts(), self.ranges.clone());
+        owner.spawn("service-ranges", shutdown, move |stop| {
+            ranges.clone().run(registry.clone(), client.clone(), stop)
+        });
+        let flows = self.flows.clone();
+        owner.spawn("seats", shutdown, move |stop| FlowControl::run(flows.clone(), stop));
+        let (registry, client) = parts();
+        owner.spawn("priority-levels", shutdown, move |stop| {
+            FlowControl::keep_objects(registry.clone(), client.clone(), stop)
+        });
+        let (registry, services) = (self.registry.clone(), self.services.clone());
+        owner.spawn("service-repair", shutdown, move |stop| {
+            let repair = Repair::new(services.clone(), registry.clone());
+            repair_when_filled(registry.clone(), repair, stop)
+        });
     }
 }
 
@@ -300,17 +325,18 @@ fn published(config: &Config, certificates: Certificates) -> Published {
     Published { client_ca, proxy_ca, proxy_names }
 }
 
-fn store_client(config: &Config, shutdown: &Shutdown) -> Result<Client, StartError> {
+fn registry(config: &Config, shutdown: &Shutdown) -> Result<Arc<Registry>, StartError> {
     let file = config.encryption_provider_config.as_deref();
     let encryption = file.map(Encryption::read).transpose()?;
-    if let Some(encryption) =
-        encryption.clone().filter(|_| config.encryption_provider_config_reloads)
-    {
-        tasks::spawn("encryption", encryption.follow(shutdown.child()));
-    }
+    let reloaded = encryption.clone().filter(|_| config.encryption_provider_config_reloads);
     let client =
         Client::connect_with(&config.etcd_endpoints, &config.etcd_tls, &config.etcd_overrides)?;
-    Ok(client.encrypted(encryption).below(&config.etcd_prefix)?)
+    let client = client.encrypted(encryption).below(&config.etcd_prefix)?;
+    let registry = Registry::new(client, shutdown.child())?;
+    if let Some(encryption) = reloaded {
+        registry.owner().spawn("encryption", shutdown, move |stop| encryption.clone().follow(stop));
+    }
+    Ok(registry)
 }
 
 fn read(path: &Path) -> Result<String, PkiError> {
@@ -438,6 +464,10 @@ fn health(
             if stopping.is_triggered() { Err("shutting down".to_owned()) } else { Ok(()) };
         Box::pin(std::future::ready(outcome))
     };
+    let owner = registry.owner();
+    let running = move || -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(std::future::ready(owner.check()))
+    };
     Health::new(vec![
         check("etcd", true, etcd.clone()),
         check("etcd-readiness", false, etcd),
@@ -447,6 +477,7 @@ fn health(
         check("poststarthook/crd-informer-synced", false, definitions),
         check("poststarthook/scheduling/bootstrap-system-priority-classes", true, system.clone()),
         check("poststarthook/start-system-namespaces-controller", true, system),
+        check("tasks", true, running),
         check("shutdown", false, not_stopping),
     ])
 }

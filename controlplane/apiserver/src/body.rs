@@ -125,7 +125,7 @@ impl http_body::Body for ReadOn {
 impl Drop for ReadOn {
     fn drop(&mut self) {
         if let Some(body) = self.0.take().filter(|body| !body.is_end_stream()) {
-            tasks::spawn("discard", discard(body));
+            tasks::detach("discard", discard(body));
         }
     }
 }

@@ -231,15 +231,12 @@ impl std::str::FromStr for Ipv4Cidr {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("{text:?} is not a range of IPv4 addresses such as 10.96.0.0/16");
-        let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
-        let address: Ipv4Addr = address.parse().map_err(|_| bad())?;
-        let prefix: u8 = prefix.parse().map_err(|_| bad())?;
+        let range: ipnet::Ipv4Net = text.parse().map_err(|_| bad())?;
         // Between 16 million and 4 addresses: less cannot hold the service `kubernetes`.
-        if !(8..=30).contains(&prefix) {
+        if !(8..=30).contains(&range.prefix_len()) {
             return Err(bad());
         }
-        let mask = u32::MAX << (32 - u32::from(prefix));
-        Ok(Self { address: Ipv4Addr::from(u32::from(address) & mask), prefix })
+        Ok(Self { address: range.network(), prefix: range.prefix_len() })
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kijabi_common::clock;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::custom::definition;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::kinds::customresourcedefinition::status;
@@ -53,6 +53,11 @@ impl Definitions {
         Self { registry, client, served, made: BTreeMap::new(), settled: BTreeMap::new(), emptying }
     }
 
+    /// The same without what a run has remembered.
+    pub(crate) fn afresh(&self) -> Self {
+        Self { served: self.served(), ..Self::new(self.registry.clone(), self.client.clone()) }
+    }
+
     /// Set once all that was defined when the server started is served.
     pub fn served(&self) -> Arc<AtomicBool> {
         self.served.clone()
@@ -64,7 +69,7 @@ impl Definitions {
         let follow = async move {
             loop {
                 if let Err(error) = self.follow(&shutdown).await {
-                    tracing::debug!(%error, "definitions cannot be followed, trying on");
+                    tracing::debug!(%error, "cannot watch CustomResourceDefinitions, retrying");
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -144,7 +149,11 @@ impl Definitions {
                 continue;
             }
             let kinds = definition::kinds(one).unwrap_or_else(|why| {
-                tracing::warn!(definition = name(one), why, "a definition is not served");
+                tracing::warn!(
+                    definition = name(one),
+                    why,
+                    "cannot serve a CustomResourceDefinition"
+                );
                 Vec::new()
             });
             self.made.insert(name(one).to_owned(), (made_of, kinds));
@@ -171,22 +180,26 @@ impl Definitions {
             registry: self.registry.clone(),
             client: self.client.clone(),
             path: format!("{PATH}/{}", name(definition)),
-            uid: uid.clone(),
+            uid,
         };
         let under_way = self.emptying.clone();
-        tasks::spawn_until("definition-deletion", shutdown.clone(), async move {
-            while !emptying.step().await.unwrap_or_else(|error| {
-                tracing::debug!(error, path = emptying.path, "objects are not deleted yet");
-                false
-            }) {
-                tokio::time::sleep(RETRY).await;
+        self.registry.owner().spawn_until("definition-deletion", shutdown, move || {
+            let (emptying, under_way) = (emptying.clone(), under_way.clone());
+            async move {
+                while !emptying.step().await.unwrap_or_else(|error| {
+                    tracing::debug!(error, path = emptying.path, "objects are not deleted yet");
+                    false
+                }) {
+                    tokio::time::sleep(RETRY).await;
+                }
+                under_way.lock().remove(&emptying.uid);
             }
-            under_way.lock().remove(&uid);
         });
     }
 }
 
 /// The deletion of one definition.
+#[derive(Clone)]
 struct Emptying {
     registry: Arc<Registry>,
     client: Loopback,

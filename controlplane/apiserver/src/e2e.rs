@@ -16,6 +16,7 @@ mod nodes;
 mod policies;
 mod rbac;
 mod security;
+mod supervision;
 mod webhooks;
 mod wire;
 

@@ -55,7 +55,7 @@ pub(crate) fn join<T: Send + 'static>(
     held: T,
 ) -> Response {
     let server = hyper::upgrade::on(&mut response);
-    tasks::spawn_until("joined-connections", shutdown.clone(), async move {
+    tasks::spawn_isolated("joined-connections", shutdown.clone(), async move {
         let _held = held;
         let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
         net::relay(TokioIo::new(client), TokioIo::new(server)).await;

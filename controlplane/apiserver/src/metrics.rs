@@ -163,7 +163,7 @@ impl Metrics {
         // What other parts of this process count.
         all.extend(prometheus::gather());
         if let Err(error) = TextEncoder::new().encode(&all, &mut text) {
-            tracing::warn!(%error, "metrics cannot be written");
+            tracing::warn!(%error, "cannot encode metrics");
         }
         text
     }

@@ -179,7 +179,7 @@ impl Nodes {
         }
         let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = connected.map_err(|error| failed(error.to_string()))?;
-        tasks::spawn("node-connection", async move {
+        tasks::detach("node-connection", async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "connection to a node ended");
             }

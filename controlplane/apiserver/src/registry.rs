@@ -11,7 +11,8 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::catalogue::{self, Catalogue, KINDS};
 use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::RwLock;
@@ -25,6 +26,8 @@ use crate::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::status::ApiError;
 use crate::storage::{Cas, Client, Key, LeasePool, Revision, StoreError, encode};
 
+/// The API server's name in logs and in the metrics of roles.
+const ROLE: &str = "kube-apiserver";
 /// What the store is asked at the start, again and again until it answers.
 const PROBE_PERIOD: Duration = Duration::from_millis(200);
 
@@ -39,6 +42,7 @@ pub struct Registry {
     conversions: Conversions,
     /// How often custom kinds have been told; 0 before the definitions were read.
     served: watch::Sender<u64>,
+    owner: Owner,
     shutdown: Shutdown,
 }
 
@@ -74,6 +78,7 @@ impl Registry {
             leases: LeasePool::new(EVENT_TTL_SECONDS),
             conversions: Conversions::default(),
             served: watch::Sender::new(0),
+            owner: Owner::new(ROLE),
             shutdown,
         }))
     }
@@ -87,20 +92,29 @@ impl Registry {
 
     /// Fills all caches and keeps them fresh in the background until the shutdown.
     pub fn run(&self) {
-        let probe = probe_progress(self.client.clone(), Arc::clone(&self.asks_progress));
+        let (owner, client, asks) = (self.owner, self.client.clone(), self.asks_progress.clone());
         let caches = self.caches.read();
         let caches = caches.values().map(|running| (running.cache.clone(), running.stop.clone()));
         let caches: Vec<_> = caches.collect();
-        tasks::spawn_until("store-version", self.shutdown.clone(), async move {
-            // How a cache is filled depends on it.
-            probe.await;
-            for (cache, stop) in caches {
-                tasks::spawn("watch-cache", cache.run(stop));
+        owner.spawn_until("store-version", &self.shutdown, move || {
+            let (probe, caches) = (probe_progress(client.clone(), asks.clone()), caches.clone());
+            async move {
+                // How a cache is filled depends on it.
+                probe.await;
+                for (cache, stop) in caches {
+                    feed(owner, cache, &stop);
+                }
             }
         });
         for store in self.client.stores() {
-            tasks::spawn("compactor", crate::storage::run_compactor(store, self.shutdown.clone()));
+            let compact = move |stop| crate::storage::run_compactor(store.clone(), stop);
+            owner.spawn("compactor", &self.shutdown, compact);
         }
+    }
+
+    /// The owner of all long-lived tasks of this server.
+    pub(crate) fn owner(&self) -> Owner {
+        self.owner
     }
 
     /// The resources whose cache is not filled yet; empty when the server is ready.
@@ -155,7 +169,7 @@ impl Registry {
                 let is_eager = caches.len() < EAGER_CACHES_MAX;
                 let running = caches.entry(prefix).or_insert(running);
                 if is_eager {
-                    running.start_custom();
+                    running.start_custom(self.owner);
                 }
             }
             *self.catalogue.write() = catalogue;
@@ -202,7 +216,7 @@ impl Registry {
     pub fn cache(&self, kind: &Kind) -> Result<Arc<WatchCache>, ApiError> {
         let caches = self.caches.read();
         let running = caches.get(kind.storage_prefix).ok_or_else(ApiError::unknown_resource)?;
-        running.start_custom();
+        running.start_custom(self.owner);
         Ok(running.cache.clone())
     }
 
@@ -268,13 +282,16 @@ impl Registry {
 }
 
 impl Running {
-    fn start_custom(&self) {
+    fn start_custom(&self, owner: Owner) {
         if self.identity.is_some() {
-            self.start.call_once(|| {
-                tasks::spawn("watch-cache", self.cache.clone().run(self.stop.clone()));
-            });
+            self.start.call_once(|| feed(owner, self.cache.clone(), &self.stop));
         }
     }
+}
+
+/// After a panic the cache is filled again, and its watchers start over.
+fn feed(owner: Owner, cache: Arc<WatchCache>, stop: &Shutdown) {
+    owner.spawn("watch-cache", stop, move |stop| cache.clone().run(stop));
 }
 
 /// Whether objects of the kind are kept at all (a Binding is not).

@@ -16,7 +16,9 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::panics;
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::Shutdown;
 use kijabi_net::conversation::Heard;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -61,7 +63,7 @@ fn raise_open_files() {
     if limit.current != limit.maximum
         && let Err(error) = setrlimit(Resource::Nofile, raised)
     {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
 }
 
@@ -87,7 +89,8 @@ pub(crate) async fn run(
                 let connections = connections.clone();
                 open.spawn(async move {
                     let _place = place;
-                    connections.serve(stream, peer).await;
+                    let _ =
+                        panics::catch_async("connection", connections.serve(stream, peer)).await;
                 });
             }
             Err(error) => {
@@ -208,14 +211,28 @@ fn protocol() -> Builder<TokioExecutor> {
     builder
 }
 
-/// Runs [`run`] in the background.
+/// Runs [`run`] until `shutdown`. A panic closes the listener, which is then bound again.
 pub(crate) fn spawn(
-    listener: TcpListener,
+    (listener, address): (TcpListener, SocketAddr),
     tls: ServerTls,
     filters: Arc<Filters>,
-    shutdown: Shutdown,
+    owner: Owner,
+    shutdown: &Shutdown,
 ) -> tokio::task::JoinHandle<()> {
-    tasks::spawn("apiserver", run(listener, tls, filters, shutdown))
+    let mut first = Some(listener);
+    owner.spawn("listener", shutdown, move |stop| {
+        let (listener, tls, filters) = (first.take(), tls.clone(), filters.clone());
+        async move {
+            let bound = match listener {
+                Some(listener) => Ok(listener),
+                None => bind(address).await,
+            };
+            match bound {
+                Ok(listener) => run(listener, tls, filters, stop).await,
+                Err(error) => tracing::error!(%address, %error, "cannot listen again"),
+            }
+        }
+    })
 }
 
 #[cfg(test)]

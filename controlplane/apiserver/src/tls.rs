@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
+use kijabi_meta::well_known::CREDENTIAL_ID;
+use kijabi_net::tls;
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
-    SupportedCipherSuite,
+    DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme, SupportedCipherSuite,
 };
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::X509Certificate;
@@ -29,9 +29,6 @@ use crate::authn::front_proxy::RequestHeaders;
 use crate::certificates::{Certificates, LOOPBACK_NAME, TlsConfig};
 use crate::pki::KeyCert;
 use crate::user::User;
-
-/// Which certificate a user showed.
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 /// Why the certificates cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
@@ -77,10 +74,10 @@ impl ServerTls {
         settings: &TlsConfig,
         headers: &RequestHeaders,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(provider(&settings.cipher_suites)?);
-        let verifier = client_verifier(&certificates.client_ca, &provider)?;
+        let provider = provider(&settings.cipher_suites)?;
+        let verifier = client_verifier(&certificates.client_ca)?;
         let proxies = Proxies {
-            verifier: client_verifier(&certificates.proxy_ca, &provider)?,
+            verifier: client_verifier(&certificates.proxy_ca)?,
             headers: Arc::new(headers.clone()),
         };
         let shown = Shown {
@@ -89,12 +86,14 @@ impl ServerTls {
         };
         let newest = [&rustls::version::TLS13];
         let versions = if settings.requires_tls13 { &newest[..] } else { rustls::DEFAULT_VERSIONS };
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(versions)
-            .map_err(failed)?
-            .with_client_cert_verifier(Arc::new(AskOnly(verifier.clone())))
-            .with_cert_resolver(Arc::new(shown));
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let clients = Arc::new(AskOnly(verifier.clone()));
+        let config = tls::restricted_server(
+            (provider, versions),
+            Arc::new(shown),
+            Some(clients),
+            tls::ANY_HTTP,
+        )
+        .map_err(failed)?;
         Ok(Self { config: Arc::new(config), verifier, proxies })
     }
 
@@ -110,7 +109,7 @@ impl ServerTls {
         let own = match self.verifier.verify_client_cert(leaf, intermediates, now) {
             Ok(_) => identity_of(&cert, leaf),
             Err(error) => {
-                tracing::debug!(%error, "the client authority has not signed this certificate");
+                tracing::debug!(%error, "the client certificate is not signed by the client CA");
                 PeerIdentity::Refused
             }
         };
@@ -141,15 +140,18 @@ impl ResolvesServerCert for Shown {
 
 /// A certificate with its key, if they belong together.
 pub(crate) fn certified(pair: &KeyCert) -> Result<Arc<CertifiedKey>, TlsError> {
-    let (chain, key) = parse(pair)?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map(Arc::new).map_err(failed)
+    identity(pair).map(|identity| identity.0).map_err(failed)
+}
+
+pub(crate) fn identity(pair: &KeyCert) -> Result<tls::Identity, tls::Error> {
+    tls::Identity::from_pem(pair.cert_pem.as_bytes(), pair.key_pem.as_bytes())
 }
 
 /// The cryptography with only the named suites of TLS 1.2. As in Go, those of TLS 1.3 always stay.
 fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     /// Go's other suites, which are left out as unsafe.
     const LEFT_OUT: [&str; 4] = ["_CBC_SHA", "_CBC_SHA256", "_RC4_128_SHA", "TLS_RSA_WITH_AES_"];
-    let mut provider = ring::default_provider();
+    let mut provider = tls::provider();
     let is = |suite: &SupportedCipherSuite, name: &str| {
         let own = suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_");
         own == name || name.ends_with("POLY1305") && own.starts_with(name)
@@ -175,18 +177,8 @@ pub(crate) fn client_config(
     ca_pem: &str,
     own: Option<&KeyCert>,
 ) -> Result<rustls::ClientConfig, TlsError> {
-    let provider = Arc::new(ring::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(failed)?
-        .with_root_certificates(roots(ca_pem)?);
-    match own {
-        Some(own) => {
-            let (chain, key) = parse(own)?;
-            builder.with_client_auth_cert(chain, key).map_err(failed)
-        }
-        None => Ok(builder.with_no_client_auth()),
-    }
+    let own = own.map(identity).transpose().map_err(failed)?;
+    tls::client(tls::Trust::Bundle(ca_pem.as_bytes()), own, &[]).map_err(failed)
 }
 
 /// The common name is the user, each organization a group.
@@ -214,30 +206,8 @@ fn identity_of(cert: &X509Certificate<'_>, der: &[u8]) -> PeerIdentity {
     PeerIdentity::Verified { user, not_after: cert.validity().not_after.timestamp() }
 }
 
-fn client_verifier(
-    ca_pem: &str,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let roots = Arc::new(roots(ca_pem)?);
-    WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().map_err(failed)
-}
-
-fn roots(ca_pem: &str) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for cert in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        roots.add(cert.map_err(failed)?).map_err(failed)?;
-    }
-    Ok(roots)
-}
-
-fn parse(
-    pair: &KeyCert,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let chain = CertificateDer::pem_slice_iter(pair.cert_pem.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(failed)?;
-    let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).map_err(failed)?;
-    Ok((chain, key))
+fn client_verifier(ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    tls::client_verifier(ca_pem.as_bytes()).map_err(failed)?.build().map_err(failed)
 }
 
 fn failed(error: impl std::fmt::Display) -> TlsError {
@@ -296,7 +266,7 @@ mod tests {
     use crate::pki::{Pki, PkiOptions};
 
     fn certs(pem: &str) -> Vec<CertificateDer<'static>> {
-        CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect()
+        tls::certificates(pem.as_bytes()).unwrap()
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use kijabi_meta::name::{dns1123_label, dns1123_subdomain};
+use serde_json::{Map, Value, json};
 
 /// The user of a request without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
@@ -36,6 +37,21 @@ pub struct User {
     pub groups: Vec<String>,
     /// What else the authenticator knows, such as the bound pod of a token.
     pub extra: BTreeMap<String, Vec<String>>,
+}
+
+/// A user as the `UserInfo` of reviews, certificate requests and audit events.
+pub(crate) fn user_info(user: &User) -> Value {
+    let mut info = Map::new();
+    let mut put = |field: &str, value: Value, is_empty: bool| {
+        if !is_empty {
+            info.insert(field.into(), value);
+        }
+    };
+    put("username", user.name.as_str().into(), user.name.is_empty());
+    put("uid", user.uid.as_str().into(), user.uid.is_empty());
+    put("groups", user.groups.clone().into(), user.groups.is_empty());
+    put("extra", json!(user.extra), user.extra.is_empty());
+    Value::Object(info)
 }
 
 impl User {

@@ -179,52 +179,7 @@ pub(super) fn seconds(nanos: i64) -> String {
 
 /// Reads a duration such as `1h30m`, in nanoseconds.
 pub(super) fn duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.as_bytes().first()? {
-        b'-' => (-1, &text[1..]),
-        b'+' => (1, &text[1..]),
-        _ => (1, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut nanos: i128 = 0;
-    while !rest.is_empty() {
-        let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
-        let (whole, after) = rest.split_at(digits(rest));
-        let (fraction, after) = match after.strip_prefix('.') {
-            Some(after) => after.split_at(digits(after)),
-            None => ("", after),
-        };
-        if whole.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        let end = after.find(|one: char| one == '.' || one.is_ascii_digit());
-        let (name, after) = after.split_at(end.unwrap_or(after.len()));
-        let unit = unit(name)?;
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        nanos = nanos.checked_add(whole.checked_mul(unit)?)?;
-        let kept = &fraction[..fraction.len().min(18)];
-        if !kept.is_empty() {
-            nanos += kept.parse::<i128>().ok()? * unit / 10_i128.pow(kept.len() as u32);
-        }
-        rest = after;
-    }
-    i64::try_from(nanos * sign).ok()
-}
-
-fn unit(name: &str) -> Option<i128> {
-    Some(match name {
-        "ns" => 1,
-        "us" | "µs" | "μs" => 1_000,
-        "ms" => 1_000_000,
-        "s" => NANOS,
-        "m" => 60 * NANOS,
-        "h" => 3_600 * NANOS,
-        _ => return None,
-    })
+    kijabi_duration::parse_nanos(text).ok()
 }
 
 /// Reads what the format `duration` takes: also numbers with units in words, such as `3 days`.

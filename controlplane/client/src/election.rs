@@ -160,7 +160,10 @@ impl Election {
         };
         term.trigger();
         if tokio::time::timeout_at(held_since + LEASE_DURATION, leading).await.is_err() {
-            tracing::error!(lease = self.name, "the leader's work did not stop in time, cut off");
+            tracing::error!(
+                lease = self.name,
+                "the leader's tasks did not stop in time and were canceled"
+            );
         }
     }
 
@@ -203,7 +206,11 @@ impl Election {
             Ok(Ok(attempt)) => attempt,
             Err(_) => Attempt::Failed,
             Ok(Err(kube::Error::Api(status))) => {
-                tracing::debug!(lease = self.name, error = status.message, "no hold of the lease");
+                tracing::debug!(
+                    lease = self.name,
+                    error = status.message,
+                    "the Lease was not acquired"
+                );
                 Attempt::Failed
             }
             Ok(Err(error)) => {
@@ -265,7 +272,7 @@ impl Election {
         if tokio::time::timeout(RELEASE_MAX, giving_back).await.is_err() {
             tracing::warn!(
                 lease = self.name,
-                "the lease was not released, others wait for its end"
+                "cannot release the Lease; other candidates wait until it expires"
             );
         }
     }
@@ -294,7 +301,7 @@ async fn pause(shutdown: &Shutdown, wait: Duration) {
 
 /// Up to 20 % longer, so that candidates do not march in step (client-go's jitter factor).
 fn jittered(wait: Duration) -> Duration {
-    wait.mul_f64(1.0 + 0.2 * kijabi_common::rng::unit())
+    kijabi_common::backoff::jitter(wait, 1.0..1.2)
 }
 
 #[cfg(test)]

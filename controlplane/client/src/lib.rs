@@ -7,10 +7,12 @@
 
 pub mod cache;
 pub mod election;
+pub mod errors;
 pub mod events;
 pub mod limits;
 pub mod metrics;
 pub mod node_selector;
+pub mod pods;
 pub mod quantity;
 pub mod queue;
 pub mod resource_claims;
@@ -19,19 +21,13 @@ pub mod volumes;
 pub mod watch;
 
 pub use cache::{Cache, Key, ObjectChange};
+pub use errors::message_of;
+pub use kijabi_model::well_known;
 pub use queue::WorkQueue;
 
 /// The annotation of a service that names the node which answers for its load balancer's address. The
 /// controller for load balancers writes it, the nodes' agents read it.
 pub const ANNOUNCED_BY: &str = "kijabi/announced-by";
-
-/// The message of an API error as users know it, without the rest of the status around it.
-pub fn message_of(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => status.message.clone(),
-        error => error.to_string(),
-    }
-}
 
 /// Client settings from a kubeconfig, without the proxy of `HTTPS_PROXY`. That variable is set for
 /// image pulls; the cluster's own servers are reached directly.

@@ -14,6 +14,7 @@ use kube::core::{Selector, SelectorExt as _};
 use crate::events::reference_to;
 use crate::node_selector::{Labels, NodeSelector};
 use crate::quantity::parse_nanos;
+use crate::well_known::STORAGE_CLASS as CLASS;
 
 /// On a claim whose binding is complete: a volume that is missing from now on is lost.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -31,7 +32,6 @@ pub const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-pr
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The binding mode of classes whose claims wait for a pod.
 pub const WAIT_FOR_FIRST_CONSUMER: &str = "WaitForFirstConsumer";
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// An annotation.
 pub fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {

@@ -6,10 +6,9 @@
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
 };
+pub(crate) use kijabi_client::well_known::CLIENT_SIGNER as CLIENT;
 use kijabi_credentials::CertificateRequest;
 
-/// Certificates by which users are known to the API server.
-pub(crate) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 /// The same for node agents.
 pub(crate) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// Certificates of node agents' servers.

@@ -8,19 +8,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
+pub(crate) use kijabi_client::pods::{has_ended as is_over, phase_of};
 use kijabi_client::time::millis_between;
 use kijabi_client::volumes::claim_name;
 use kijabi_client::{Key, resource_claims};
-
-/// The pod's phase, empty if none is reported yet.
-pub(crate) fn phase_of(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
-}
-
-/// Whether it ran to its end.
-pub(crate) fn is_over(pod: &Pod) -> bool {
-    matches!(phase_of(pod), "Succeeded" | "Failed")
-}
 
 /// Whether it is to run on: neither over nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {

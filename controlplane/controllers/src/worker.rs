@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use kijabi_client::errors::{code_of, ignore_not_found};
 pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
 use kijabi_common::clock::{self, Instant};
@@ -27,23 +28,6 @@ pub(crate) enum Error {
     /// Something that should pass by itself.
     #[error("{0}")]
     NotYet(String),
-}
-
-/// The HTTP status code of an API error; 0 if it is of another sort.
-pub(crate) fn code_of(error: &kube::Error) -> u16 {
-    match error {
-        kube::Error::Api(status) => status.code,
-        _ => 0,
-    }
-}
-
-/// Not found is fine: what should be gone is gone.
-pub(crate) fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
-    match result {
-        Err(error) if code_of(&error) == 404 => Ok(()),
-        Err(error) => Err(error),
-        Ok(_) => Ok(()),
-    }
 }
 
 /// One controller's work on one key.

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::IngressBackend;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_client::{Cache, Key};
 use kijabi_common::rng;
 use kube::ResourceExt as _;
@@ -19,7 +20,6 @@ use crate::annotations::{SHARE_WITH, is_shared_with};
 use crate::failure::Failure;
 use crate::limits::{HOPS_MAX, TRIES_MAX};
 
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const BY_SERVICE: &str = "service";
 /// What a service's port says of a server that speaks HTTP/2 without TLS, such as for gRPC.
 const HTTP2: &str = "kubernetes.io/h2c";

@@ -14,6 +14,8 @@
 //! status.rs, report.rs         an Ingress's addresses and events
 //! ```
 
+use kijabi_client::well_known::INGRESS_CLASS as OLD_CLASS;
+
 mod access;
 mod annotations;
 mod backends;
@@ -67,8 +69,6 @@ use self::site::Compiled;
 const CLASS: &str = "kijabi";
 /// What classes say whose Ingresses are served here.
 const CONTROLLER: &str = "kijabi/ingress";
-/// How Ingresses named their class before they had a field for it.
-const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 /// Between two looks at what has changed.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How soon a port is tried again that somebody else has.
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Options {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The certificate for clients that ask for an unknown host could not be made.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Certificate(String),
 }
 

@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::conversation::Heard;
-use rustls::ServerConfig;
+use kijabi_net::tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -39,9 +39,7 @@ impl Server {
         certificates: Arc<Certificates>,
         shutdown: Shutdown,
     ) -> Self {
-        let config = ServerConfig::builder().with_no_client_auth();
-        let mut config = config.with_cert_resolver(certificates);
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let config = tls::server(certificates, None, tls::ANY_HTTP);
         Self {
             forwarder,
             tls: Arc::new(config).into(),

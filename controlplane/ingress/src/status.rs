@@ -42,7 +42,7 @@ pub(crate) async fn write(client: &kube::Client, ingress: &Ingress, addresses: &
         Ok(_) => {}
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
         Err(error) => {
-            tracing::warn!(ingress = %key, error = message_of(&error), "its addresses are not shown");
+            tracing::warn!(ingress = %key, error = message_of(&error), "cannot update the Ingress status");
         }
     }
 }

@@ -15,13 +15,10 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kijabi_client::Key;
 use kijabi_common::tasks;
+use kijabi_net::tls::{self, Trust};
 use parking_lot::Mutex;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::sync::Semaphore;
 
 use crate::backends::{Backends, Endpoints};
@@ -63,16 +60,11 @@ impl Upstream {
     fn pool(&self, is_http2: bool, connect_timeout: Duration) -> Arc<Pool> {
         let mut pools = self.pools.lock();
         let pool = pools.entry((is_http2, connect_timeout)).or_insert_with(|| {
-            let mut tcp = HttpConnector::new_with_resolver(self.resolver.clone());
-            tcp.enforce_http(false);
-            tcp.set_nodelay(true);
-            tcp.set_connect_timeout(Some(connect_timeout));
-            let tls = ClientConfig::builder().dangerous();
-            let mut tls =
-                tls.with_custom_certificate_verifier(Arc::new(Unverified)).with_no_client_auth();
-            tls.alpn_protocols = vec![if is_http2 { "h2" } else { "http/1.1" }.into()];
-            let pool = Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
+            let tcp = kijabi_net::http::tcp_with(self.resolver.clone(), Some(connect_timeout));
+            // Backends are not authenticated, as by default in ingress-nginx.
+            let protocols = if is_http2 { tls::HTTP2 } else { tls::HTTP1 };
+            let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
+            let pool = kijabi_net::http::client()
                 .pool_idle_timeout(IDLE_TIME)
                 .pool_max_idle_per_host(IDLE_MAX)
                 .http2_only(is_http2)
@@ -197,46 +189,5 @@ impl tower::Service<Name> for Resolver {
             });
             lookup.await.unwrap_or(Err(Unresolved::Unknown))
         })
-    }
-}
-
-/// Encrypts without authenticating the backend, as ingress-nginx does by default. Where any key is
-/// accepted a signature proves nothing, and checking it would refuse version 1 certificates.
-#[derive(Debug)]
-struct Unverified;
-
-impl ServerCertVerifier for Unverified {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let provider = rustls::crypto::ring::default_provider();
-        provider.signature_verification_algorithms.supported_schemes()
     }
 }

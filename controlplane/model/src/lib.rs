@@ -4,6 +4,7 @@
 //! The rules of single kinds are in `controlplane/kinds`, so that clients do not depend on them.
 
 pub mod codec;
+pub mod cron;
 pub mod equality;
 pub mod field;
 pub mod look;
@@ -17,6 +18,7 @@ pub mod quota;
 pub mod schema;
 pub mod selector;
 pub mod structural;
+pub mod well_known;
 
 /// An API object, or a part of one.
 pub type Object = serde_json::Value;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node as ApiNode, Taint};
+pub use kijabi_client::well_known::HOSTNAME as HOSTNAME_LABEL;
 
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
@@ -14,8 +15,6 @@ use crate::selector::Labels;
 
 /// The label that names a node's zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// The label that names a node.
-pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// Where a node stands in the picture.
 pub type Slot = usize;

@@ -90,7 +90,8 @@ impl Default for Backoff {
 
 impl Backoff {
     fn after(self, attempts: u32) -> Duration {
-        self.initial.saturating_mul(1 << attempts.saturating_sub(1).min(20)).min(self.max)
+        let waits = kijabi_common::backoff::Backoff { min: self.initial, max: self.max };
+        waits.exact(attempts.saturating_sub(1))
     }
 }
 

@@ -409,7 +409,7 @@ impl Term {
             }
             Err(error) => {
                 let error = message_of(&error);
-                tracing::warn!(pod = %victim.key, error, "could not make room for another pod");
+                tracing::warn!(pod = %victim.key, error, "preemption failed");
                 let mut state = self.shared.state.lock();
                 if state.cluster.holds(&victim.uid) {
                     state.cluster.place(victim.clone(), &plan.node);

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ReplicationController, Se
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kijabi_client::cache::spawn_watch;
+use kijabi_client::pods::has_ended as is_over;
 use kijabi_client::resource_claims::claims_of;
 use kijabi_client::{Cache, Key, ObjectChange};
 use kijabi_common::clock;
@@ -94,11 +95,6 @@ fn on_node(shared: &Shared, change: &ObjectChange<Node>) {
     });
     drop(state);
     shared.wake.notify_one();
-}
-
-fn is_over(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// The profile that the pod asks for; none if another scheduler is meant.

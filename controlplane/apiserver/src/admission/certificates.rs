@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use kijabi_credentials::CertificateRequest;
+use kijabi_meta::well_known::CLIENT_SIGNER;
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin};
@@ -18,8 +19,6 @@ use crate::user::MASTERS;
 
 const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
-/// The signer of certificates by which the API server knows anybody.
-const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
 /// Asks for a right on the request's signer where a subresource is changed.
 pub(super) struct SignerRight {

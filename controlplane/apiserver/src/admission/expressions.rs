@@ -9,10 +9,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::Attributes;
-use crate::authz::Authorizer;
-use crate::handler::{access_question, user_info};
+use crate::authz::{Authorizer, access_question};
 use crate::status::ApiError;
-use crate::user::User;
+use crate::user::{User, user_info};
 
 /// The variable `request`. The objects have the form of `kind`; `resource` is what a rule took the request
 /// for.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kijabi_meta::well_known::INGRESS_CLASS as OLD_CLASS;
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -15,8 +16,6 @@ use crate::cache::View;
 use crate::status::ApiError;
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-/// How Ingresses named their class before they had a field for it.
-const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// The default classes, with the time when each was made.
 #[derive(Debug, Default)]

@@ -1,12 +1,10 @@
 //! What a mirror pod may say. A node writes its own mirror pods, so a reference in one must never be a
 //! way to another object.
 
+pub(crate) use kijabi_meta::well_known::MIRROR;
 use serde_json::Value;
 
 use crate::objects::items;
-
-/// The annotation that makes a pod a mirror pod.
-pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Volume sources that need no API object, except for a `secretRef`. All others are refused, also those
 /// of later versions.

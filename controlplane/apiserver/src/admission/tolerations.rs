@@ -5,13 +5,12 @@
 //! with an empty key or effect covers all keys or effects, so nothing is added beside it.
 
 use futures::future::BoxFuture;
+use kijabi_meta::well_known::{NOT_READY, UNREACHABLE};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin};
 use crate::status::ApiError;
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const SECONDS: i64 = 300;
 
 /// The plugin for pods.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::InvalidUri;
 use http::{Method, Request, StatusCode};
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks::Shutdown;
 use kijabi_meta::kinds::apiservice;
 use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -129,10 +129,15 @@ impl Aggregation {
 
     /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
     pub(crate) fn run(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
-        let registration = registration::Registration::new(self, client, published);
-        tasks::spawn_until("api-registration", shutdown.clone(), registration.run());
-        let availability = availability::Availability::new(self.clone(), client.clone());
-        tasks::spawn_until("api-availability", shutdown.clone(), availability.run());
+        let owner = self.0.registry.owner();
+        let (this, own) = (self.clone(), client.clone());
+        owner.spawn_until("api-registration", shutdown, move || {
+            registration::Registration::new(&this, &own, published.clone()).run()
+        });
+        let (this, own) = (self.clone(), client.clone());
+        owner.spawn_until("api-availability", shutdown, move || {
+            availability::Availability::new(this.clone(), own.clone()).run()
+        });
     }
 
     /// What the other servers say of their resources.

@@ -80,7 +80,7 @@ impl Pool {
     pub(super) async fn release(&self, name: &str, revision: Revision) {
         let Ok(key) = self.key(name) else { return };
         if let Err(error) = self.client.delete(&key, revision).await {
-            tracing::warn!(%error, name, "a claim could not be given back yet");
+            tracing::warn!(%error, name, "cannot release a Service address or port yet");
         }
     }
 
@@ -95,7 +95,7 @@ impl Pool {
                 }
             }
             Ok((None, _)) => {}
-            Err(error) => tracing::warn!(%error, name, "a claim could not be read"),
+            Err(error) => tracing::warn!(%error, name, "cannot read a Service allocation"),
         }
     }
 

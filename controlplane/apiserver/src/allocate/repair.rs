@@ -42,7 +42,7 @@ impl Repair {
     pub async fn run(mut self, shutdown: Shutdown) {
         loop {
             if let Err(error) = self.once().await {
-                tracing::warn!(%error, "service addresses and ports could not be compared");
+                tracing::warn!(%error, "cannot repair Service address and port allocations");
             }
             tokio::select! {
                 () = tokio::time::sleep(PERIOD) => {}
@@ -79,7 +79,7 @@ impl Repair {
             let readable = claims.iter().filter(|claim| claim.owner.is_some());
             for orphan in readable.filter(|claim| !held.contains_key(&claim.name)) {
                 if self.orphans.get(&orphan.name) == Some(&orphan.revision) {
-                    tracing::warn!(name = orphan.name, owner = ?orphan.owner, "nobody holds this any more");
+                    tracing::warn!(name = orphan.name, owner = ?orphan.owner, "releasing a leaked Service allocation");
                     pool.release(&orphan.name, orphan.revision).await;
                 } else {
                     seen.insert(orphan.name.clone(), orphan.revision);
@@ -100,7 +100,7 @@ async fn restore(
     let claimed: BTreeSet<&str> = claims.iter().map(|claim| claim.name.as_str()).collect();
     for (name, owner) in held {
         if !claimed.contains(name.as_str()) && pool.claim(name, owner).await?.is_some() {
-            tracing::warn!(name, ?owner, "a service held this without a claim");
+            tracing::warn!(name, ?owner, "repairing a missing Service allocation");
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ use crate::body;
 use crate::exchange::{Response, Warnings};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
-use crate::user::User;
+use crate::user::{User, user_info};
 
 /// The record of a request.
 #[derive(Debug)]
@@ -30,20 +30,6 @@ pub(crate) struct Record {
 fn time(micros: u64) -> Value {
     let at = jiff::Timestamp::from_microsecond(micros as i64).unwrap_or_default();
     at.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string().into()
-}
-
-fn user_info(user: &User) -> Value {
-    let mut info = Map::new();
-    let mut put = |field: &str, value: Value, is_empty: bool| {
-        if !is_empty {
-            info.insert(field.into(), value);
-        }
-    };
-    put("username", user.name.as_str().into(), user.name.is_empty());
-    put("uid", user.uid.as_str().into(), user.uid.is_empty());
-    put("groups", user.groups.clone().into(), user.groups.is_empty());
-    put("extra", json!(user.extra), user.extra.is_empty());
-    Value::Object(info)
 }
 
 fn object_ref(info: &RequestInfo) -> Value {

@@ -68,7 +68,7 @@ impl Log {
             Target::File(rotated) => rotated.write(line),
         };
         if let Err(error) = written {
-            tracing::error!(%error, "an audit event is lost");
+            tracing::error!(%error, "cannot write an audit event");
         }
     }
 }
@@ -136,7 +136,7 @@ impl Rotated {
             if (is_too_many || is_too_old)
                 && let Err(error) = std::fs::remove_file(path)
             {
-                tracing::warn!(%error, path = %path.display(), "an old audit log stays");
+                tracing::warn!(%error, path = %path.display(), "cannot remove an old audit log");
             }
         }
     }

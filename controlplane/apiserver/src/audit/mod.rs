@@ -91,7 +91,7 @@ impl Audit {
         let Some(policy_file) = &config.policy_file else { return Ok(None) };
         let policy = Policy::read(policy_file)?;
         let Some(path) = &config.log_path else {
-            tracing::warn!("there is an audit policy but no place for the log");
+            tracing::warn!("an audit policy is set, but no audit log path");
             return Ok(None);
         };
         let log = Log::open(config, path).map_err(|error| bad(path, &error))?;

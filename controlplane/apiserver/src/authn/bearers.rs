@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::Shutdown;
 
 use super::oidc;
 use super::static_tokens::StaticTokens;
@@ -30,10 +31,10 @@ impl Bearers {
     }
 
     /// Finds the keys of other issuers, in the background.
-    pub(crate) fn prepare(&self, shutdown: &Shutdown) {
+    pub(crate) fn prepare(&self, owner: Owner, shutdown: &Shutdown) {
         for issuer in &self.issuers {
-            let preparing = issuer.keys().clone().prepare();
-            tasks::spawn_until("issuer-keys", shutdown.clone(), preparing);
+            let keys = issuer.keys().clone();
+            owner.spawn_until("issuer-keys", shutdown, move || keys.clone().prepare());
         }
     }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod defaults;
 mod node;
+mod question;
 pub(crate) mod rule;
 pub(crate) mod view;
 mod webhook;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+pub(crate) use self::question::access_question;
 use self::rule::{Asked, Rule};
 use self::view::{KINDS, Policy};
 use self::webhook::Webhook;

@@ -4,6 +4,7 @@
 //! admission's part. A newcomer's trap: a list or watch is only allowed with a selector that can
 //! match nothing but the node's own, so the selector is part of the decision.
 
+use kijabi_meta::well_known::NODE_LABEL;
 use serde_json::Value;
 
 use crate::admission::mirror_pod::is_mirror;
@@ -13,8 +14,6 @@ use crate::status::ApiError;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const RESOURCE_CLAIMS: &str = "resourceclaims";
-/// On a volume that is a folder of a node: the node.
-const NODE_LABEL: &str = "kijabi/node";
 
 /// Whether the request is about an object of the node's; `None` for kinds that are not divided among
 /// nodes, where the role of all nodes decides.

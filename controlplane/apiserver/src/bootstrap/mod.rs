@@ -90,7 +90,7 @@ impl Bootstrap {
             let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
                 Ok(()) => PERIOD,
                 Err(error) => {
-                    tracing::warn!(%error, "the cluster's own objects are not in place yet");
+                    tracing::warn!(%error, "cannot create the bootstrap objects, retrying");
                     RETRY
                 }
             };
@@ -103,8 +103,12 @@ impl Bootstrap {
         let Some(servers) = servers.as_mut() else { return };
         match tokio::time::timeout(LEAVE_MAX, self.leave(servers)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "still an endpoint of the service kubernetes"),
-            Err(_) => tracing::warn!("still an endpoint of the service kubernetes: no answer"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot leave the endpoints of the Service kubernetes")
+            }
+            Err(_) => {
+                tracing::warn!("cannot leave the endpoints of the Service kubernetes: timed out")
+            }
         }
     }
 
@@ -116,7 +120,7 @@ impl Bootstrap {
                 Some(Servers::new(self.store.clone(), address))
             }
             address => {
-                tracing::warn!(%address, "pods cannot reach this address: no endpoint for it");
+                tracing::warn!(%address, "the advertised address is not reachable from pods; not adding it as an endpoint");
                 None
             }
         }
@@ -192,7 +196,7 @@ impl Bootstrap {
             if !matches!(error.code, 400..=428) {
                 return Err(error);
             }
-            tracing::warn!(%error, %address, "the service kube-dns cannot be made");
+            tracing::warn!(%error, %address, "cannot create the Service kube-dns");
         }
         progress.has_defaults = true;
         Ok(())

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use kijabi_common::{clock, rng};
 
 use super::state::{Arrival, State};
 use super::{Entry, Progress, WatchCache, interest};
@@ -19,7 +20,9 @@ use crate::limits::{
 };
 use crate::storage::{self, Feed, FeedItem, KeyEvent, Pages, Record, Revision, StoreError};
 
-const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY: Backoff = Backoff { min: Duration::from_millis(50), max: FEED_RETRY_MAX };
+const FILL_PROGRESS: Backoff =
+    Backoff { min: CACHE_FILL_PROGRESS_PERIOD, max: CACHE_FILL_PROGRESS_PERIOD_MAX };
 
 impl WatchCache {
     /// Fills the cache and follows the store until `shutdown`.
@@ -31,7 +34,7 @@ impl WatchCache {
     }
 
     async fn follow_for_ever(&self) {
-        let mut pause = RETRY_MIN;
+        let mut retries = RETRY.retries();
         let mut filled = false;
         // An outage is logged once, not for each try.
         let mut failed_at = None;
@@ -41,7 +44,7 @@ impl WatchCache {
             match outcome {
                 Ok(()) => {
                     filled = true;
-                    pause = RETRY_MIN;
+                    retries.reset();
                     continue;
                 }
                 Err(StoreError::Compacted) => filled = false,
@@ -54,11 +57,9 @@ impl WatchCache {
                 }
             }
             if self.revision() > before {
-                pause = RETRY_MIN;
+                retries.reset();
             }
-            let jitter = pause.mul_f64(rng::unit() / 2.0);
-            tokio::time::sleep(pause + jitter).await;
-            pause = (pause * 2).min(FEED_RETRY_MAX);
+            tokio::time::sleep(retries.failed()).await;
         }
     }
 
@@ -120,7 +121,7 @@ impl WatchCache {
                 () = tokio::time::sleep_until(ask_at) => {
                     feed.request_progress();
                     ask_at = clock::now() + pause;
-                    pause = (pause * 2).min(CACHE_FILL_PROGRESS_PERIOD_MAX);
+                    pause = FILL_PROGRESS.after(pause);
                 }
             }
         }
@@ -222,6 +223,6 @@ impl WatchCache {
         // Whoever asks for the object or a list with it gets the same error.
         Entry::read(&self.kind, place, record)
             .map(Arc::new)
-            .inspect_err(|error| tracing::error!(%error, "an object cannot be read"))
+            .inspect_err(|error| tracing::error!(%error, "cannot decode a stored object"))
     }
 }

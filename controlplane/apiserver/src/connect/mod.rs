@@ -173,7 +173,7 @@ impl Connections {
         let UpgradeRequest { headers, client, agent, target, room } = change;
         let response = websocket::accept(&headers, session::PROTOCOL)?;
         let session = Session { nodes: self.nodes.clone(), agent, target, options };
-        tasks::spawn_until("pod-session", self.registry.shutdown().clone(), async move {
+        tasks::spawn_isolated("pod-session", self.registry.shutdown().clone(), async move {
             let _room = room;
             session.run(client).await;
         });
@@ -197,7 +197,7 @@ impl Connections {
         let protocol = format!("{TUNNEL}{}", agreed.unwrap_or_default());
         let response = websocket::accept(&change.headers, &protocol)?;
         let (client, room) = (change.client, change.room);
-        tasks::spawn_until("pod-tunnel", self.registry.shutdown().clone(), async move {
+        tasks::spawn_isolated("pod-tunnel", self.registry.shutdown().clone(), async move {
             let _room = room;
             if let Ok(node) = hyper::upgrade::on(&mut answer).await {
                 websocket::tunnel(client, TokioIo::new(node)).await;

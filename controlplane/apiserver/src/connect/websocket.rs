@@ -152,7 +152,7 @@ pub(crate) fn send(
     let messages = move |piece: Bytes| {
         vec![if is_text { Message::text(STANDARD.encode(&piece)) } else { Message::Binary(piece) }]
     };
-    tasks::spawn_until("websocket-answer", shutdown.clone(), relay(client, answer, messages));
+    tasks::spawn_isolated("websocket-answer", shutdown.clone(), relay(client, answer, messages));
     Ok(response)
 }
 
@@ -169,7 +169,7 @@ pub(crate) fn send_watch(
     let content_type = watch.headers().get(header::CONTENT_TYPE);
     let is_json = content_type.is_some_and(|value| value == "application/json");
     let messages = if is_json { json_events } else { protobuf_events };
-    tasks::spawn_until("websocket-watch", shutdown.clone(), relay(client, watch, messages));
+    tasks::spawn_isolated("websocket-watch", shutdown.clone(), relay(client, watch, messages));
     Ok(response)
 }
 

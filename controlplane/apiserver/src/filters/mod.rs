@@ -9,15 +9,13 @@ mod compress;
 mod decorate;
 mod inflight;
 
-use std::any::Any;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use http::header;
 use http::{Method, StatusCode};
 use kijabi_common::clock;
+use kijabi_common::panics::{self, Panic};
 use kijabi_common::tasks::Shutdown;
 
 use crate::audit::{Asked, Audit, Record};
@@ -98,8 +96,8 @@ impl Filters {
                     upgrade: parts.extensions.remove(),
                 };
                 let admitted = self.admit(peer, request, &mut trail);
-                let guarded = AssertUnwindSafe(admitted).catch_unwind().await;
-                (guarded.unwrap_or_else(|panic| panicked(&*panic, &info, &mut trail)), info)
+                let guarded = panics::catch_async("request", admitted).await;
+                (guarded.unwrap_or_else(|panic| panicked(&panic, &info, &mut trail)), info)
             }
             Err(error) => {
                 let refused = ApiError::bad_request(error.to_string());
@@ -221,15 +219,10 @@ struct Trail {
     record: Option<Record>,
 }
 
-fn panicked(panic: &(dyn Any + Send), info: &RequestInfo, trail: &mut Trail) -> Response {
-    let what = panic
-        .downcast_ref::<&str>()
-        .map(|text| (*text).to_owned())
-        .or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_default();
-    tracing::error!(verb = info.verb, path = %info.path, panic = %what, "a handler panicked");
+fn panicked(panic: &Panic, info: &RequestInfo, trail: &mut Trail) -> Response {
+    tracing::error!(verb = info.verb, path = %info.path, panic = panic.message(), "a handler panicked");
     if let Some(record) = trail.record.take() {
-        record.panicked(&what);
+        record.panicked(panic.message());
     }
     exchange::text(
         StatusCode::INTERNAL_SERVER_ERROR,

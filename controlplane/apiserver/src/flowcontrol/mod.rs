@@ -138,9 +138,11 @@ impl FlowControl {
 
     /// Divides the seats anew from time to time, until `shutdown`.
     pub(crate) async fn run(table: Arc<Table>, shutdown: Shutdown) {
+        let mut ticks = kijabi_common::clock::every(PERIOD);
+        ticks.reset();
         loop {
             tokio::select! {
-                () = tokio::time::sleep(PERIOD) => table.divide(),
+                _ = ticks.tick() => table.divide(),
                 () = shutdown.wait() => return,
             }
         }

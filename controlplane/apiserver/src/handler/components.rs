@@ -57,7 +57,7 @@ impl Handlers {
         if expiry.is_some_and(|expiry| expiry >= managed::now().as_second()) {
             return Ok(());
         }
-        Err(format!("nobody holds the leader lease kube-system/{name}"))
+        Err(format!("the leader election Lease kube-system/{name} has no holder"))
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::change::{self, Stored};
 use super::options::WriteOptions;
 use super::write::Written;
-use super::{Call, Handlers, decode, is_terminating, managed, meta, new_uid, review, timestamp};
+use super::{Call, Handlers, decode, is_terminating, managed, meta, new_uid, timestamp};
 use crate::admission::Operation;
 use crate::body::RequestBody;
 use crate::exchange::Response;
@@ -21,6 +21,7 @@ use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::storage::Revision;
+use crate::user::user_info;
 
 const SUFFIX_LENGTH: usize = 5;
 /// What a generated name may hold: no vowels, so no words.
@@ -84,7 +85,7 @@ impl Handlers {
             call.kind.drop_disabled_fields(&mut object, &Value::Null);
             call.kind.rules().prepare_create(&mut object);
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
-            call.kind.rules().record_requester(&mut object, &review::user_info(&call.user));
+            call.kind.rules().record_requester(&mut object, &user_info(&call.user));
             let name = meta(&object, "name").to_owned();
             match self.store_new(call, options, object, has_version).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {

@@ -55,8 +55,6 @@ use crate::status::{ApiError, GroupResource};
 use crate::usage::Usage;
 use crate::user::User;
 
-pub(crate) use review::{question as access_question, user_info};
-
 /// Serves the resources of a registry.
 #[derive(Clone, Debug)]
 pub struct Handlers(Arc<Inner>);

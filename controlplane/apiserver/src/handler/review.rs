@@ -6,21 +6,17 @@
 
 use http::StatusCode;
 use kijabi_meta::field::FieldError;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::options::WriteOptions;
 use super::{Call, Handlers, decode, managed, meta, timestamp};
-use crate::authz::Authorizer;
+use crate::authz::{Authorizer, access_question};
 use crate::body::RequestBody;
 use crate::exchange::Response;
-use crate::request::RequestInfo;
 use crate::status::ApiError;
-use crate::user::{AUTHENTICATED, User};
+use crate::user::{AUTHENTICATED, User, user_info};
 
 const AUTHORIZATION: &str = "authorization.k8s.io";
-/// The verbs of requests, which is what the node authorizer goes by.
-const VERBS: [&str; 8] =
-    ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// Whether a kind is a review.
 pub(super) fn is_review(call: &Call) -> bool {
@@ -110,22 +106,6 @@ fn what_may_i(call: &Call, authorizer: &Authorizer, review: &Value) -> Result<Va
     }))
 }
 
-/// A user as reviews and requests for certificates show it.
-pub(crate) fn user_info(user: &User) -> Value {
-    let mut info = Map::new();
-    info.insert("username".into(), user.name.as_str().into());
-    if !user.uid.is_empty() {
-        info.insert("uid".into(), user.uid.as_str().into());
-    }
-    if !user.groups.is_empty() {
-        info.insert("groups".into(), user.groups.clone().into());
-    }
-    if !user.extra.is_empty() {
-        info.insert("extra".into(), json!(user.extra));
-    }
-    Value::Object(info)
-}
-
 /// The user of a SubjectAccessReview.
 fn subject(spec: &Value) -> User {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -188,32 +168,6 @@ fn check_local(call: &Call, review: &Value) -> Result<(), ApiError> {
 }
 
 async fn may(authorizer: &Authorizer, user: &User, spec: &Value) -> Result<Value, ApiError> {
-    let (verb, info) = question(spec);
+    let (verb, info) = access_question(spec);
     authorizer.review(user, verb, &info).await
-}
-
-/// The verb and the request that are asked about.
-pub(crate) fn question(spec: &Value) -> (&str, RequestInfo) {
-    let path = &spec["nonResourceAttributes"];
-    if !path.is_null() {
-        let asked = path["path"].as_str().unwrap_or_default();
-        let info = RequestInfo { path: asked.into(), ..RequestInfo::default() };
-        return (path["verb"].as_str().unwrap_or_default(), info);
-    }
-    let resource = &spec["resourceAttributes"];
-    let text = |field: &str| resource[field].as_str().unwrap_or_default().to_owned();
-    let verb = resource["verb"].as_str().unwrap_or_default();
-    let of_request = VERBS.iter().copied().find(|one| *one == verb).unwrap_or_default();
-    let info = RequestInfo {
-        is_resource: true,
-        verb: of_request,
-        api_group: text("group"),
-        api_version: text("version"),
-        namespace: text("namespace"),
-        resource: text("resource"),
-        subresource: text("subresource"),
-        name: text("name"),
-        ..RequestInfo::default()
-    };
-    (verb, info)
 }

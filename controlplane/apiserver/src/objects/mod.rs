@@ -8,13 +8,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::Kind;
+pub(crate) use kijabi_meta::well_known::SERVICE_LABEL as SERVICE_NAME;
 use serde_json::Value;
 
 use crate::convert::by_rules;
 use crate::status::ApiError;
-
-/// The label of an EndpointSlice that names its Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// The items of a list, none if it is absent.
 pub(crate) fn items(list: &Value) -> &[Value] {

@@ -155,11 +155,11 @@ pub(super) async fn open(
         // Whoever reads slowly holds up his own stream, not those of others.
         builder.initial_connection_window_size(1_u32 << 30);
         let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
-        tasks::spawn("outbound-connection", ended(connection));
+        tasks::detach("outbound-connection", ended(connection));
         return Ok(Sender::Many(sender));
     }
     let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
-    tasks::spawn("outbound-connection", ended(connection.with_upgrades()));
+    tasks::detach("outbound-connection", ended(connection.with_upgrades()));
     Ok(Sender::One(sender))
 }
 
@@ -187,7 +187,7 @@ where
 {
     let connected = http1::handshake(TokioIo::new(stream)).await;
     let (sender, connection) = connected.map_err(|error| text(&error))?;
-    tasks::spawn("outbound-connection", ended(connection.with_upgrades()));
+    tasks::detach("outbound-connection", ended(connection.with_upgrades()));
     Ok(sender)
 }
 

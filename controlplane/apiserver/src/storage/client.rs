@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kijabi_common::backoff::Backoff;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
@@ -24,7 +25,7 @@ use super::members::{Members, StoreOverride, StoreTls};
 use super::{Encryption, Key, KeyRange, Record, Revision, StoreError, encryption};
 use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX};
 
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
+const RETRY: Backoff = Backoff { min: Duration::from_millis(25), max: Duration::from_millis(200) };
 
 /// A client of the store. Cloning shares the connection.
 #[derive(Clone, Debug)]
@@ -207,7 +208,7 @@ impl Client {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<Page, StoreError> {
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             match self.range_once(timed(request.clone())).await {
                 Ok(response) => {
@@ -218,9 +219,8 @@ impl Client {
                     return Err(status.into());
                 }
                 // A read may be sent again, to another member if there is one.
-                Err(_) => tokio::time::sleep(pause).await,
+                Err(_) => tokio::time::sleep(retries.failed()).await,
             }
-            pause *= 2;
         }
         Err(StoreError::Unavailable("the store was not asked".into()))
     }
@@ -316,7 +316,7 @@ impl Client {
             success: vec![RequestOp { request: Some(write) }],
             failure: vec![RequestOp { request: Some(read) }],
         };
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             let request = timed(request.clone());
             let send = |channel| async move { kv(channel).txn(request).await };
@@ -325,9 +325,8 @@ impl Client {
                 Err(status) if tries_left == 0 || !was_not_sent(&status) => {
                     return Err(status.into());
                 }
-                Err(_) => tokio::time::sleep(pause).await,
+                Err(_) => tokio::time::sleep(retries.failed()).await,
             }
-            pause *= 2;
         }
         Err(StoreError::Unavailable("the store was not asked".into()))
     }

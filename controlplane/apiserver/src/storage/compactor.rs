@@ -33,7 +33,7 @@ async fn compact_periodically(client: &Client) {
         tokio::time::sleep(COMPACTION_PERIOD).await;
         match run_round(client, round).await {
             Ok(next) => round = next,
-            Err(error) => tracing::warn!(%error, "the store was not compacted"),
+            Err(error) => tracing::warn!(%error, "cannot compact the store"),
         }
     }
 }
@@ -56,7 +56,7 @@ async fn compact_when_full(client: &Client) {
                     tracing::warn!(used, quota, %revision, "the store is nearly full; compacted early");
                 }
                 Err(StoreError::Compacted) => {}
-                Err(error) => tracing::warn!(%error, "the store was not compacted"),
+                Err(error) => tracing::warn!(%error, "cannot compact the store"),
             }
         }
         previous = status.header.map(|header| Revision(header.revision));

@@ -3,18 +3,20 @@
 //! Owns: the memory of events sent, bounded. Must not know: how they are sent. A newcomer's trap:
 //! three things are counted apart: the same event, similar events, and all events about an object.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock::Instant;
 
-use super::{EventApi, EventType, Note};
+use super::{Entry, EventApi, EventType};
 use crate::limits;
 
 /// What to send.
 #[derive(Clone, Debug)]
 pub(super) struct Action {
-    pub(super) note: Note,
+    pub(super) note: Entry,
     /// The Event's name; the same for each repeat.
     pub(super) name: String,
     /// How often it happened by now. 1 makes a new Event.
@@ -27,7 +29,9 @@ pub(super) struct Action {
 struct Sameness {
     object: String,
     kind: EventType,
-    reason: &'static str,
+    reason: Cow<'static, str>,
+    /// The part of the object, such as a container. Similar events may differ in it.
+    field_path: Option<String>,
     /// The message for core events, the action for a series.
     detail: String,
 }
@@ -41,7 +45,8 @@ struct Sent {
 
 struct Similar {
     first: Instant,
-    messages: usize,
+    /// Hashes of the distinct messages, until there are too many.
+    messages: Vec<u64>,
 }
 
 struct Allowance {
@@ -98,7 +103,7 @@ impl Correlator {
     /// What to send for `note`, if anything.
     pub(super) fn correlate(
         &mut self,
-        note: Note,
+        note: Entry,
         now: Instant,
         wall: Timestamp,
     ) -> Option<Action> {
@@ -123,25 +128,25 @@ impl Correlator {
     }
 
     /// Many events that differ only in their message become one.
-    fn combine(&mut self, mut note: Note, now: Instant) -> Note {
-        let similar = self
-            .similar
-            .entry(sameness(&note, String::new()), || Similar { first: now, messages: 0 });
+    fn combine(&mut self, mut note: Entry, now: Instant) -> Entry {
+        let key = Sameness { field_path: None, ..sameness(&note, String::new()) };
+        let similar = self.similar.entry(key, || Similar { first: now, messages: Vec::new() });
         if now - similar.first > limits::EVENT_SIMILAR_WINDOW {
-            *similar = Similar { first: now, messages: 0 };
+            *similar = Similar { first: now, messages: Vec::new() };
         }
-        let known = self.sent.entries.contains_key(&sameness(&note, note.message.clone()));
-        if !known {
-            similar.messages += 1;
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&note.message);
+        if similar.messages.len() <= limits::EVENT_SIMILAR_MAX && !similar.messages.contains(&hash)
+        {
+            similar.messages.push(hash);
         }
-        if similar.messages > limits::EVENT_SIMILAR_MAX {
+        if similar.messages.len() > limits::EVENT_SIMILAR_MAX {
             note.message = format!("(combined from similar events): {}", note.message);
         }
         note
     }
 
     /// A bucket of [`limits::EVENT_BURST_MAX`] for each object, refilled slowly.
-    fn allowed(&mut self, note: &Note, now: Instant) -> bool {
+    fn allowed(&mut self, note: &Entry, now: Instant) -> bool {
         let burst = f64::from(limits::EVENT_BURST_MAX);
         let object = format!("{}/{:?}", object_id(note), note.kind);
         let allowance = self.allowances.entry(object, || Allowance { left: burst, at: now });
@@ -155,7 +160,7 @@ impl Correlator {
         true
     }
 
-    fn count(&mut self, note: Note, detail: String, now: Instant, wall: Timestamp) -> Action {
+    fn count(&mut self, note: Entry, detail: String, now: Instant, wall: Timestamp) -> Action {
         self.names += 1;
         let nanos = wall.as_nanosecond() as u64 + self.names % 1_000_000;
         let name = event_name(note.about.name.as_deref().unwrap_or_default(), nanos);
@@ -172,7 +177,7 @@ impl Correlator {
     }
 }
 
-fn object_id(note: &Note) -> String {
+fn object_id(note: &Entry) -> String {
     let about = &note.about;
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
     format!(
@@ -184,8 +189,9 @@ fn object_id(note: &Note) -> String {
     )
 }
 
-fn sameness(note: &Note, detail: String) -> Sameness {
-    Sameness { object: object_id(note), kind: note.kind, reason: note.reason, detail }
+fn sameness(note: &Entry, detail: String) -> Sameness {
+    let (reason, field_path) = (note.reason.clone(), note.about.field_path.clone());
+    Sameness { object: object_id(note), kind: note.kind, reason, field_path, detail }
 }
 
 /// `<object>.<hex of the time>`, the object's part cut so that the whole is a valid name.
@@ -202,11 +208,11 @@ mod tests {
     use k8s_openapi::api::core::v1::ObjectReference;
     use std::time::Duration;
 
-    fn note(object: &str, message: &str) -> Note {
-        Note {
+    fn note(object: &str, message: &str) -> Entry {
+        Entry {
             about: ObjectReference { name: Some(object.to_owned()), ..Default::default() },
             kind: EventType::Normal,
-            reason: "Tested",
+            reason: "Tested".into(),
             action: "Testing",
             message: message.to_owned(),
         }
@@ -231,6 +237,18 @@ mod tests {
     async fn repeats_are_counted() {
         let sent = run(EventApi::Core, &[("p", "a", 0), ("p", "b", 1), ("p", "a", 2)]);
         assert_eq!(sent, ["a x1", "b x1", "a x2"]);
+    }
+
+    #[tokio::test]
+    async fn containers_with_the_same_message_have_events_of_their_own() {
+        let mut correlator = Correlator::new(EventApi::Core);
+        for container in 0..12 {
+            let mut note = note("p", "started");
+            note.about.field_path = Some(format!("spec.containers{{c{container}}}"));
+            let now = kijabi_common::clock::now();
+            let action = correlator.correlate(note, now, Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!((action.note.message.as_str(), action.count), ("started", 1));
+        }
     }
 
     #[tokio::test]

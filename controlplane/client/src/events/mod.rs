@@ -5,10 +5,14 @@
 
 mod correlate;
 
+use std::borrow::Cow;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Event as CoreEvent, EventSource, ObjectReference};
 use k8s_openapi::api::events::v1::{Event as SeriesEvent, EventSeries};
 use k8s_openapi::jiff::Timestamp;
@@ -16,10 +20,13 @@ use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, Resource};
-use serde_json::json;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use self::correlate::{Action, Correlator};
+use crate::errors::code_of;
 use crate::limits;
 use crate::time::{now, now_time, whole_seconds};
 
@@ -65,10 +72,52 @@ pub struct Note {
     pub message: String,
 }
 
+/// A [`Note`] whose reason need not be a constant.
+#[derive(Clone, Debug)]
+struct Entry {
+    about: ObjectReference,
+    kind: EventType,
+    reason: Cow<'static, str>,
+    action: &'static str,
+    message: String,
+}
+
+/// Boxed, because a channel allocates room for 32 messages at once, and hollow nodes are many.
+type Queued = Box<(Entry, Timestamp)>;
+
+/// Where `v1` Events are written.
+pub trait Sink: Send + Sync {
+    /// Creates an Event.
+    fn create<'a>(&'a self, event: &'a CoreEvent) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Merges `change` into an Event; false if that has expired.
+    fn merge<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        change: &'a Value,
+    ) -> BoxFuture<'a, Result<bool, String>>;
+}
+
+impl Sink for Client {
+    fn create<'a>(&'a self, event: &'a CoreEvent) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(create(self, event))
+    }
+
+    fn merge<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        change: &'a Value,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(merge(Api::<CoreEvent>::namespaced(self.clone(), namespace), name, change))
+    }
+}
+
 /// Takes notes and sends them as Events in the background.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    notes: mpsc::Sender<(Note, Timestamp)>,
+    notes: mpsc::Sender<Queued>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -83,8 +132,28 @@ impl Recorder {
         api: EventApi,
         shutdown: Shutdown,
     ) -> Self {
-        let (notes, queue) = mpsc::channel(limits::EVENT_QUEUE_MAX);
-        let sender = Arc::new(Sender { client, component: component.to_owned(), instance, api });
+        let target = match api {
+            EventApi::Core => Target::Core { sink: Box::new(client), host: None },
+            EventApi::Series => Target::Series { client, instance },
+        };
+        Self::start(target, component, limits::EVENT_QUEUE_MAX, shutdown)
+    }
+
+    /// The same for a component on `node`, whose events are written one by one, in order.
+    pub fn spawn_on_node(
+        sink: Box<dyn Sink>,
+        component: &str,
+        node: &str,
+        queue_max: usize,
+        shutdown: Shutdown,
+    ) -> Self {
+        let target = Target::Core { sink, host: Some(node.to_owned()) };
+        Self::start(target, component, queue_max, shutdown)
+    }
+
+    fn start(target: Target, component: &str, queue_max: usize, shutdown: Shutdown) -> Self {
+        let (notes, queue) = mpsc::channel(queue_max);
+        let sender = Arc::new(Sender { target, component: component.to_owned() });
         tasks::spawn_until("events", shutdown, send_all(sender, queue));
         Self { notes, dropped: Arc::default() }
     }
@@ -103,7 +172,17 @@ impl Recorder {
 
     /// Notes something; drops it if the queue is full.
     pub fn send(&self, note: Note) {
-        if self.notes.try_send((note, now())).is_err() {
+        let Note { about, kind, reason, action, message } = note;
+        self.queue(Entry { about, kind, reason: reason.into(), action, message });
+    }
+
+    /// The same for a reason that is not a constant.
+    pub fn record(&self, about: ObjectReference, kind: EventType, reason: &str, message: String) {
+        self.queue(Entry { about, kind, reason: reason.to_owned().into(), action: "", message });
+    }
+
+    fn queue(&self, entry: Entry) {
+        if self.notes.try_send(Box::new((entry, now()))).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -129,25 +208,33 @@ pub fn reference_to<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReferenc
 }
 
 struct Sender {
-    client: Client,
+    target: Target,
     component: String,
-    instance: String,
-    api: EventApi,
 }
 
-async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<(Note, Timestamp)>) {
-    let mut correlator = Correlator::new(sender.api);
+enum Target {
+    Core { sink: Box<dyn Sink>, host: Option<String> },
+    Series { client: Client, instance: String },
+}
+
+async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
+    let (api, requests_max) = match sender.target {
+        Target::Core { host: Some(_), .. } => (EventApi::Core, 1),
+        Target::Core { host: None, .. } => (EventApi::Core, limits::EVENT_REQUESTS_MAX),
+        Target::Series { .. } => (EventApi::Series, limits::EVENT_REQUESTS_MAX),
+    };
+    let mut correlator = Correlator::new(api);
     let actions =
         stream::unfold(
             queue,
-            |mut queue| async move { queue.recv().await.map(|note| (note, queue)) },
+            |mut queue| async move { queue.recv().await.map(|note| (*note, queue)) },
         )
         .filter_map(|(note, at)| {
             let action = correlator.correlate(note, clock::now(), at);
             async move { action }
         });
     actions
-        .for_each_concurrent(limits::EVENT_REQUESTS_MAX, |action| {
+        .for_each_concurrent(requests_max, |action| {
             let sender = sender.clone();
             async move {
                 if let Err(error) = sender.carry_out(&action).await {
@@ -161,60 +248,65 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<(Note, Timestamp)>)
 // === impl Sender ===
 
 impl Sender {
-    async fn carry_out(&self, action: &Action) -> kube::Result<()> {
-        match self.api {
-            EventApi::Core => self.send_core(action).await,
-            EventApi::Series => self.send_series(action).await,
+    async fn carry_out(&self, action: &Action) -> Result<(), String> {
+        match &self.target {
+            Target::Core { sink, host } => self.send_core(&**sink, host.as_deref(), action).await,
+            Target::Series { client, instance } => self.send_series(client, instance, action).await,
         }
     }
 
-    async fn send_core(&self, action: &Action) -> kube::Result<()> {
-        let api: Api<CoreEvent> = Api::namespaced(self.client.clone(), namespace_of(&action.note));
+    async fn send_core(
+        &self,
+        sink: &dyn Sink,
+        host: Option<&str>,
+        action: &Action,
+    ) -> Result<(), String> {
         if action.count > 1 {
             let change = json!({
                 "count": action.count,
                 "lastTimestamp": now_time(),
                 "message": action.note.message,
             });
-            match self.patch(&api, &action.name, change).await {
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                other => return other,
+            if sink.merge(namespace_of(&action.note), &action.name, &change).await? {
+                return Ok(());
             }
         }
+        let (component, host) = (Some(self.component.clone()), host.map(str::to_owned));
         let event = CoreEvent {
             metadata: metadata_of(action),
             involved_object: action.note.about.clone(),
-            reason: Some(action.note.reason.to_owned()),
+            reason: Some(action.note.reason.to_string()),
             message: Some(action.note.message.clone()),
             type_: Some(action.note.kind.as_str().to_owned()),
-            source: Some(EventSource { component: Some(self.component.clone()), host: None }),
-            reporting_component: Some(self.component.clone()),
-            reporting_instance: Some(String::new()),
+            reporting_component: component.clone(),
+            reporting_instance: Some(host.clone().unwrap_or_default()),
+            source: Some(EventSource { component, host }),
             first_timestamp: Some(whole_seconds(action.first_at)),
             last_timestamp: Some(now_time()),
             count: Some(action.count),
             ..CoreEvent::default()
         };
-        api.create(&PostParams::default(), &event).await.map(drop)
+        sink.create(&event).await
     }
 
-    async fn send_series(&self, action: &Action) -> kube::Result<()> {
-        let api: Api<SeriesEvent> =
-            Api::namespaced(self.client.clone(), namespace_of(&action.note));
+    async fn send_series(
+        &self,
+        client: &Client,
+        instance: &str,
+        action: &Action,
+    ) -> Result<(), String> {
+        let api: Api<SeriesEvent> = Api::namespaced(client.clone(), namespace_of(&action.note));
         let series = (action.count > 1).then(|| EventSeries {
             count: action.count,
             last_observed_time: crate::time::now_micro(),
         });
-        if series.is_some() {
-            match self.patch(&api, &action.name, json!({ "series": series })).await {
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                other => return other,
-            }
+        if series.is_some() && merge(api, &action.name, &json!({ "series": series })).await? {
+            return Ok(());
         }
         let event = SeriesEvent {
             metadata: metadata_of(action),
             regarding: Some(action.note.about.clone()),
-            reason: Some(action.note.reason.to_owned()),
+            reason: Some(action.note.reason.to_string()),
             note: Some(action.note.message.clone()),
             type_: Some(action.note.kind.as_str().to_owned()),
             action: Some(action.note.action.to_owned()),
@@ -222,23 +314,32 @@ impl Sender {
                 action.first_at,
             )),
             reporting_controller: Some(self.component.clone()),
-            reporting_instance: Some(self.instance.clone()),
+            reporting_instance: Some(instance.to_owned()),
             series,
             ..SeriesEvent::default()
         };
-        api.create(&PostParams::default(), &event).await.map(drop)
+        create(client, &event).await
     }
+}
 
-    async fn patch<K>(
-        &self,
-        api: &Api<K>,
-        name: &str,
-        change: serde_json::Value,
-    ) -> kube::Result<()>
-    where
-        K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
-    {
-        api.patch(name, &PatchParams::default(), &Patch::Merge(change)).await.map(drop)
+async fn create<K>(client: &Client, event: &K) -> Result<(), String>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    K: Clone + Serialize + DeserializeOwned + Debug,
+{
+    let namespace = event.meta().namespace.as_deref().unwrap_or_default();
+    let api: Api<K> = Api::namespaced(client.clone(), namespace);
+    api.create(&PostParams::default(), event).await.map(drop).map_err(|error| error.to_string())
+}
+
+async fn merge<K>(api: Api<K>, name: &str, change: &Value) -> Result<bool, String>
+where
+    K: Clone + DeserializeOwned + Debug,
+{
+    match api.patch(name, &PatchParams::default(), &Patch::Merge(change)).await {
+        Ok(_) => Ok(true),
+        Err(error) if code_of(&error) == 404 => Ok(false),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -251,6 +352,6 @@ fn metadata_of(action: &Action) -> ObjectMeta {
 }
 
 /// Events about cluster-scoped objects live in `default`.
-fn namespace_of(note: &Note) -> &str {
+fn namespace_of(note: &Entry) -> &str {
     note.about.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
 }

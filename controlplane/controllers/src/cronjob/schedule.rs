@@ -1,13 +1,10 @@
 //! When a schedule comes round.
 //!
-//! Owns: the five fields of cron, `@daily` and its like, and `@every`. Must not know: jobs. A newcomer's
-//! trap: clocks are put forward and back: an hour that does not exist is left out, and one that comes
-//! twice counts twice.
-
-use std::time::Duration;
+//! When clocks change, an hour that does not exist is left out, and one that comes twice counts twice.
 
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
+use kijabi_model::cron;
 
 /// No date at all, such as the 31st of February, is looked for so far ahead.
 const YEARS_MAX: i16 = 5;
@@ -22,43 +19,22 @@ pub(crate) enum Schedule {
     Every(i64),
 }
 
-/// The allowed numbers of each field, one bit each.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fields {
-    minutes: u64,
-    hours: u64,
-    days: u64,
-    months: u64,
-    weekdays: u64,
-    /// Of days and weekdays, one that is a plain `*` leaves the choice to the other.
-    any_day: bool,
-}
+/// The five fields of a schedule.
+#[derive(Clone, Debug)]
+pub(crate) struct Fields(cron::Fields);
 
 // === impl Schedule ===
 
 impl Schedule {
     /// Reads a schedule; none if it is not one.
     pub(crate) fn parse(text: &str, zone: TimeZone) -> Option<Self> {
-        // New CronJobs cannot name their zone this way, but older ones keep it.
-        let (text, zone) = match text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ=")) {
-            Some(rest) => {
-                let (name, rest) = rest.split_once(' ')?;
-                (rest.trim(), TimeZone::get(name).ok()?)
-            }
-            None => (text, zone),
-        };
-        if let Some(delay) = text.strip_prefix("@every ") {
-            return Some(Self::Every(duration(delay)?.as_secs().max(1).try_into().ok()?));
-        }
-        let text = match text {
-            "@yearly" | "@annually" => "0 0 1 1 *",
-            "@monthly" => "0 0 1 * *",
-            "@weekly" => "0 0 * * 0",
-            "@daily" | "@midnight" => "0 0 * * *",
-            "@hourly" => "0 * * * *",
-            text => text,
-        };
-        Some(Self::Fields(Fields::parse(text)?, zone))
+        let (schedule, named) = cron::parse(text).ok()?;
+        // New CronJobs cannot name their zone in the schedule, but older ones keep it.
+        let zone = named.map_or(Ok(zone), TimeZone::get).ok()?;
+        Some(match schedule {
+            cron::Schedule::Fields(fields) => Self::Fields(Fields(fields), zone),
+            cron::Schedule::Every(seconds) => Self::Every(seconds),
+        })
     }
 
     /// The first time after `after`.
@@ -101,33 +77,10 @@ impl Schedule {
 // === impl Fields ===
 
 impl Fields {
-    fn parse(text: &str) -> Option<Self> {
-        const MONTHS: &[&str] =
-            &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-        const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-        let fields: Vec<&str> = text.split_whitespace().collect();
-        let [minutes, hours, days, months, weekdays] = fields.as_slice() else { return None };
-        // `*/1` says no more than `*`, and counts as one.
-        let is_any = |field: &str| {
-            field.split(',').any(|part| {
-                let (span, step) = part.split_once('/').unwrap_or((part, "1"));
-                matches!(span, "*" | "?") && step.parse() == Ok(1)
-            })
-        };
-        Some(Self {
-            minutes: bits(minutes, (0, 59), &[])?,
-            hours: bits(hours, (0, 23), &[])?,
-            days: bits(days, (1, 31), &[])?,
-            months: bits(months, (1, 12), MONTHS)?,
-            weekdays: bits(weekdays, (0, 6), WEEKDAYS)?,
-            any_day: is_any(days) || is_any(weekdays),
-        })
-    }
-
     fn is_day(&self, time: &Zoned) -> bool {
-        let day = has(self.days, time.day());
-        let weekday = has(self.weekdays, time.weekday().to_sunday_zero_offset());
-        if self.any_day { day && weekday } else { day || weekday }
+        let day = has(self.0.days, time.day());
+        let weekday = has(self.0.weekdays, time.weekday().to_sunday_zero_offset());
+        if self.0.any_day { day && weekday } else { day || weekday }
     }
 
     fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
@@ -135,14 +88,14 @@ impl Fields {
         let mut time = Timestamp::from_second(minute).ok()?.to_zoned(zone.clone());
         let last_year = time.year().checked_add(YEARS_MAX)?;
         while time.year() <= last_year {
-            if !has(self.months, time.month()) {
+            if !has(self.0.months, time.month()) {
                 time =
                     time.first_of_month().ok()?.checked_add(1.month()).ok()?.start_of_day().ok()?;
             } else if !self.is_day(&time) {
                 time = time.checked_add(1.day()).ok()?.start_of_day().ok()?;
-            } else if !has(self.hours, time.hour()) {
+            } else if !has(self.0.hours, time.hour()) {
                 time = later(&time, 60 - i64::from(time.minute()))?;
-            } else if !has(self.minutes, time.minute()) {
+            } else if !has(self.0.minutes, time.minute()) {
                 time = later(&time, 1)?;
             } else {
                 return Some(time.timestamp());
@@ -158,60 +111,6 @@ fn later(time: &Zoned, minutes: i64) -> Option<Zoned> {
 
 fn has(bits: u64, number: i8) -> bool {
     u32::try_from(number).is_ok_and(|number| bits >> number & 1 == 1)
-}
-
-/// The numbers that a field allows.
-fn bits(field: &str, (low, high): (u32, u32), names: &[&str]) -> Option<u64> {
-    let number = |text: &str| {
-        let lower = text.to_ascii_lowercase();
-        match names.iter().position(|name| *name == lower) {
-            Some(at) => Some(low + u32::try_from(at).ok()?),
-            None => text.parse().ok(),
-        }
-    };
-    let mut bits = 0;
-    for part in field.split(',') {
-        let (span, step) = match part.split_once('/') {
-            Some((span, step)) => {
-                (span, Some(step.parse::<usize>().ok().filter(|step| *step > 0)?))
-            }
-            None => (part, None),
-        };
-        let (first, last) = match span.split_once('-') {
-            _ if matches!(span, "*" | "?") => (low, high),
-            Some((first, last)) => (number(first)?, number(last)?),
-            None if step.is_some() => (number(span)?, high),
-            None => (number(span)?, number(span)?),
-        };
-        if first < low || last > high || first > last {
-            return None;
-        }
-        bits |= (first..=last).step_by(step.unwrap_or(1)).fold(0, |bits, one| bits | 1 << one);
-    }
-    Some(bits)
-}
-
-/// A duration as Go writes it: `1h30m`.
-fn duration(text: &str) -> Option<Duration> {
-    let (mut total, mut rest) = (0.0, text.trim());
-    while !rest.is_empty() {
-        let number = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let (value, tail) = rest.split_at(number);
-        let unit = tail.find(|letter: char| letter.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit);
-        let seconds = match unit {
-            "h" => 3_600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        total += value.parse::<f64>().ok()? * seconds;
-        rest = tail;
-    }
-    Duration::try_from_secs_f64(total).ok().filter(|_| !text.trim().is_empty())
 }
 
 #[cfg(test)]

@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Node, Service};
+use kijabi_client::well_known::CONTROL_PLANE;
 use kijabi_credentials::CertificateRequest;
 
 use crate::csr::{self, NODE_CLIENT, NODE_PREFIX, NODE_SERVING};
 
 const NODES: &str = "system:nodes";
-/// A label that no node can give itself.
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
 /// A right whose holder's request is approved: to create this subresource of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

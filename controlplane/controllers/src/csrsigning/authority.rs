@@ -77,7 +77,7 @@ impl Authority {
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)
             .map_err(|error| format!("the certificate cannot be read: {error}"))?;
         if !parsed.is_ca() {
-            return Err("the certificate is not one of an authority".into());
+            return Err("the signing certificate is not a CA".into());
         }
         let key_id = parsed.iter_extensions().find_map(|one| match one.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),

@@ -85,7 +85,7 @@ fn a_key_that_does_not_belong_is_named() {
     let ca = ca(&key);
     assert_eq!(refused(&ca, &other.serialize_pem()), "the key does not belong to the certificate");
     let leaf = CertificateParams::default().self_signed(&key).unwrap().pem();
-    assert_eq!(refused(&leaf, &key.serialize_pem()), "the certificate is not one of an authority");
+    assert_eq!(refused(&leaf, &key.serialize_pem()), "the signing certificate is not a CA");
     assert!(refused("x", &key.serialize_pem()).starts_with("the certificate cannot be read"));
     assert!(refused(&ca, "x").starts_with("the key cannot be read"));
 }

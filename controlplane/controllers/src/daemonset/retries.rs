@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::Instant;
 use parking_lot::Mutex;
 
@@ -33,7 +34,8 @@ impl Retries {
         let mut all = self.0.lock();
         // Who has not failed for long begins anew.
         all.retain(|_, (_, since)| now.saturating_duration_since(*since) < LONGEST * 2);
-        let next = all.get(&place).map_or(FIRST, |(wait, _)| (*wait * 2).min(LONGEST));
+        let backoff = Backoff { min: FIRST, max: LONGEST };
+        let next = all.get(&place).map_or(backoff.min, |(wait, _)| backoff.after(*wait));
         all.insert(place, (next, now));
     }
 }

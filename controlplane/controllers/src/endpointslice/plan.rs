@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use kijabi_client::well_known::SERVICE_LABEL;
 use kube::api::ObjectMeta;
 
 use super::hints::{self, ZoneCpu};
@@ -15,8 +16,6 @@ use crate::owner;
 use crate::pods::{is_ready, node_of};
 use crate::service;
 
-/// The label that names a slice's Service.
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const MANAGED_BY: (&str, &str) =
     ("endpointslice.kubernetes.io/managed-by", crate::caches::SLICE_CONTROLLER);
 /// Endpoints in one slice (`--max-endpoints-per-slice`).

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use kijabi_client::well_known::SERVICE_LABEL;
 use kube::api::ObjectMeta;
 
 use crate::owner;
 
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const US: &str = crate::caches::MIRRORING_CONTROLLER;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";

@@ -99,7 +99,10 @@ async fn complete(shared: &Shared, watches: &mut BTreeMap<String, Watch>) {
     if tokio::time::timeout(COMPLETE_MAX, all_listed).await.is_err() {
         let missing = watches.iter().filter(|(_, watch)| !*watch.listed.borrow());
         let missing: Vec<&str> = missing.map(|(id, _)| id.as_str()).collect();
-        tracing::warn!(?missing, "garbage collection begins without kinds that cannot be listed");
+        tracing::warn!(
+            ?missing,
+            "starting garbage collection without the resources that cannot be listed"
+        );
     }
     let work = shared.graph.lock().complete();
     shared.add(work);

@@ -5,18 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::JobSpec;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
+use kijabi_common::backoff;
 
 use super::pod::{ended_at, has_finalizer};
 use super::replace::is_failed;
 use crate::pods::phase_of;
 
-const FIRST_MS: i64 = 10_000;
-const LONGEST_MS: i64 = 10 * 60 * 1_000;
+const WAITS: backoff::Backoff =
+    backoff::Backoff { min: Duration::from_secs(10), max: Duration::from_secs(600) };
 /// Failures in a row that reach the longest wait.
 const REMEMBERED_MAX: usize = 7;
 
@@ -60,8 +62,8 @@ pub(crate) fn left(failures: usize, last: Timestamp, now: Timestamp) -> i64 {
     if failures == 0 {
         return 0;
     }
-    let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX).min(10);
-    let wait = (FIRST_MS << doublings).min(LONGEST_MS);
+    let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX);
+    let wait = WAITS.exact(doublings).as_millis() as i64;
     // If the clock was set back, it is at most the whole wait.
     (wait - millis_between(last, now)).clamp(0, wait)
 }

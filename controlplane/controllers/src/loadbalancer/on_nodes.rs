@@ -10,15 +10,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use kijabi_client::Key;
+use kijabi_client::well_known::{CONTROL_PLANE, INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 
 use super::plan::{EXCLUDED, View, WANTED_POOL, annotation, is_ours, is_ready, wanted};
 
 /// The condition of a Service whose addresses are those of nodes. Agents never announce these.
 pub(super) const CONDITION: &str = "kijabi.io/NodeAddresses";
-const SERVICE_LB: &str = "kijabi.io/servicelb";
-const RESERVED_PORTS: &str = "kijabi.io/reserved-ports";
-const INGRESS_PORTS: &str = "kijabi.io/ingress-ports";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
 /// The addresses of a Service, or why it has none.
 pub(super) type Addresses = Result<BTreeSet<Ipv4Addr>, String>;

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
+use ipnet::Ipv4Net;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use serde::Deserialize;
@@ -129,11 +130,8 @@ fn range(text: &str) -> Option<RangeInclusive<u32>> {
     if let Some((first, last)) = text.split_once('-') {
         return Some(address(first)?..=address(last)?);
     }
-    let (network, prefix) = text.split_once('/')?;
-    let prefix = prefix.trim().parse::<u32>().ok().filter(|prefix| *prefix <= 32)?;
-    let hosts = u32::MAX.checked_shr(prefix).unwrap_or(0);
-    let first = address(network)? & !hosts;
-    Some(first..=first | hosts)
+    let range: Ipv4Net = text.trim().parse().ok()?;
+    Some(u32::from(range.network())..=u32::from(range.broadcast()))
 }
 
 #[cfg(test)]

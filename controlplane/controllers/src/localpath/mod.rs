@@ -17,6 +17,9 @@ use kijabi_client::volumes::{
     PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER, annotation, class_of_claim, phase_of,
     volume_of,
 };
+use kijabi_client::well_known::{
+    LOCAL_PATH as PROVISIONER, LOCAL_PATH as FINALIZER, LOCAL_PATH as ROOT_NOTE, NODE_LABEL,
+};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
@@ -24,15 +27,6 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use crate::persistentvolume::policy_of;
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, limits, worker};
-
-/// Names this provisioner, as classes do.
-const PROVISIONER: &str = "kijabi/local-path";
-/// Keeps a volume until its folder is gone.
-const FINALIZER: &str = "kijabi/local-path";
-/// On a Node: the folder that its volumes are in.
-const ROOT_NOTE: &str = "kijabi/local-path";
-/// On a volume: the node it is on.
-const NODE_LABEL: &str = "kijabi/node";
 
 struct LocalPath {
     client: Client,

@@ -12,12 +12,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_client::events::reference_to;
 use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation};
+use kijabi_client::well_known::HOSTNAME;
 use serde_json::json;
 
 use super::{FINALIZER, NODE_LABEL, PROVISIONER, ROOT_NOTE};
 
 const RESIZE_PENDING: &str = "FileSystemResizePending";
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The volume for a claim: a path on the node that the scheduler has chosen. With an `fsType` the
 /// node makes a file system of the claim's size there, and otherwise a directory.

@@ -6,40 +6,30 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
+
 /// Bits of a node's range.
-const NODE_BITS: u32 = 24;
+const NODE_BITS: u8 = 24;
 
 /// The cluster's range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Range {
-    base: u32,
-    bits: u32,
-}
-
-/// Reads `a.b.c.d/n`.
-fn parse(text: &str) -> Option<(u32, u32)> {
-    let (address, bits) = text.split_once('/')?;
-    let address: Ipv4Addr = address.parse().ok()?;
-    let bits: u32 = bits.parse().ok().filter(|bits| *bits <= 32)?;
-    let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
-    Some((u32::from(address) & mask, bits))
-}
+pub(crate) struct Range(Ipv4Net);
 
 // === impl Range ===
 
 impl Range {
     /// Reads the cluster's range; it must have room for one node's at least.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (base, bits) = parse(text)?;
-        (bits <= NODE_BITS).then_some(Self { base, bits })
+        let range: Ipv4Net = text.parse().ok()?;
+        (range.prefix_len() <= NODE_BITS).then_some(Self(range.trunc()))
     }
 
     /// The numbers of the node ranges that `cidr` overlaps.
     fn overlapped(self, cidr: &str) -> std::ops::Range<u32> {
-        let Some((base, bits)) = parse(cidr) else { return 0..0 };
-        let last = |base: u32, bits: u32| base | u32::MAX.checked_shr(bits).unwrap_or(0);
-        let (first, last) = (base.max(self.base), last(base, bits).min(last(self.base, self.bits)));
-        let number = |address: u32| (address - self.base) >> (32 - NODE_BITS);
+        let Ok(other) = cidr.parse::<Ipv4Net>() else { return 0..0 };
+        let base = self.0.network();
+        let (first, last) = (other.network().max(base), other.broadcast().min(self.0.broadcast()));
+        let number = |address: Ipv4Addr| (address.to_bits() - base.to_bits()) >> (32 - NODE_BITS);
         if first <= last { number(first)..number(last) + 1 } else { 0..0 }
     }
 }
@@ -83,10 +73,10 @@ impl Allocator {
         }
         let number =
             self.used.keys().zip(0..).take_while(|(used, at)| **used == *at).count() as u32;
-        if number >= 1 << (NODE_BITS - self.range.bits) {
+        if number >= 1 << (NODE_BITS - self.range.0.prefix_len()) {
             return None;
         }
-        let base = Ipv4Addr::from(self.range.base + (number << (32 - NODE_BITS)));
+        let base = Ipv4Addr::from(self.range.0.network().to_bits() + (number << (32 - NODE_BITS)));
         let cidr = format!("{base}/{NODE_BITS}");
         self.occupy(node, &cidr);
         Some(cidr)

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::{millis_between, whole_seconds};
+use kijabi_client::well_known::{NOT_READY, UNREACHABLE, UNSCHEDULABLE};
 use kijabi_common::clock::Instant;
 
 use crate::nodes::is_ready;
@@ -18,9 +19,6 @@ use crate::nodes::is_ready;
 /// A node that never reported may take so long (`--node-startup-grace-period`).
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
-const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 

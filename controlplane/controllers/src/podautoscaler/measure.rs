@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::Request;
 use k8s_openapi::api::autoscaling::v2::{MetricIdentifier, MetricSpec, ObjectMetricSource};
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use kijabi_client::message_of;
 use kijabi_model::quantity::Quantity;
 use kijabi_model::selector::LabelSelector;
@@ -186,8 +186,7 @@ fn resource(pods: &[Value], name: &str, container: &str) -> Measured {
             let used = it["usage"].get(name)?;
             Some(sum.saturating_add(milli(used)))
         })?;
-        let window = pod["window"].as_str()?.parse::<SignedDuration>().ok()?;
-        let window = Duration::try_from(window).ok()?;
+        let window = kijabi_common::duration::parse(pod["window"].as_str()?).ok()?;
         let name = pod["metadata"]["name"].as_str()?.to_owned();
         Some((name, PodValue { milli, at: at(pod), window }))
     };

@@ -121,7 +121,7 @@ impl PodGc {
         let same = Preconditions { uid: doomed.pod.metadata.uid.clone(), resource_version: None };
         let params = DeleteParams::default().grace_period(0).preconditions(same);
         ignore_not_found(api.delete(&key.name, &params).await)?;
-        tracing::info!(pod = %key, why = ?doomed.why, "removed a pod nobody else would");
+        tracing::info!(pod = %key, why = ?doomed.why, "garbage-collected a pod");
         Ok(())
     }
 }

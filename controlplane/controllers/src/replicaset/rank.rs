@@ -9,11 +9,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::well_known::DELETION_COST;
 
 use crate::pods::{condition, created, is_ready, node_of, phase_of, restarts_of};
-
-/// What a pod says about how gladly it goes; lower goes first.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// How many pods of the same owner, other than over ones, are on each node.
 pub(crate) fn pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<String, usize> {

@@ -4,10 +4,10 @@
 //! trap: the job template is not defaulted as a job would be, only its pod template is.
 
 use jiff::Timestamp;
+use kijabi_model::cron;
 use serde_json::{Value, json};
 
 use super::check;
-use super::cron;
 use super::job;
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::defaults;
@@ -127,7 +127,7 @@ fn rules(object: &Value) -> Vec<FieldError> {
     if schedule.is_empty() {
         errors.push(FieldError::required("spec.schedule", ""));
     } else {
-        if let Err(detail) = cron::schedule(schedule) {
+        if let Err(detail) = cron::parse(schedule) {
             errors.push(check::invalid("spec.schedule", schedule, &detail));
         }
         if schedule.contains("TZ") {

@@ -16,7 +16,6 @@ pub mod componentstatus;
 mod conditions;
 pub mod configmap;
 pub mod controllerrevision;
-pub(crate) mod cron;
 pub mod cronjob;
 pub mod csi;
 pub mod customresourcedefinition;

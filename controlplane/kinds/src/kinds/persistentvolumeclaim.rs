@@ -14,9 +14,8 @@ use super::pod::resources::{amount, round_lists, round_up};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
+pub(crate) use crate::well_known::STORAGE_CLASS as CLASS_NOTE;
 
-/// The annotation that named the class before there was a field for it.
-pub(crate) const CLASS_NOTE: &str = "volume.beta.kubernetes.io/storage-class";
 pub(crate) const MODES_SORTED: &[&str] = &["Block", "Filesystem"];
 const ACCESS_MODES: &[(&str, &str)] = &[
     ("ReadOnlyMany", "ROX"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
-use k8s_openapi::jiff::SignedDuration;
+use kijabi_common::duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -103,10 +103,13 @@ impl Extender {
                 "client-key": tls.key_file, "client-key-data": tls.key_data}}],
         }))?;
         let config = kijabi_client::direct_config(kubeconfig).await?;
-        let timeout = spec.http_timeout.as_deref().unwrap_or("0s").parse::<SignedDuration>();
+        let timeout = duration::parse_nanos(spec.http_timeout.as_deref().unwrap_or("0s"));
         let timeout = timeout.map_err(|error| format!("httpTimeout: {error}"))?;
-        let timeout =
-            if timeout.is_positive() { timeout.unsigned_abs() } else { limits::EXTENDER_TIMEOUT };
+        let timeout = if timeout > 0 {
+            Duration::from_nanos(timeout.unsigned_abs())
+        } else {
+            limits::EXTENDER_TIMEOUT
+        };
         Ok(Self { spec, client: config.try_into()?, timeout })
     }
 

@@ -3,11 +3,11 @@
 //! Owns: `spec.unschedulable`. Must not know: taints in general. A newcomer's trap: a pod that
 //! tolerates the taint `node.kubernetes.io/unschedulable` may still go there, as daemons do.
 
+use kijabi_client::well_known::UNSCHEDULABLE as TAINT;
+
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::{NO_SCHEDULE, PodInfo};
-
-const TAINT: &str = "node.kubernetes.io/unschedulable";
 
 struct NodeUnschedulable;
 

@@ -5,15 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use kijabi_meta::well_known::{APPARMOR as ARMOR_ANNOTATION, SECCOMP_CONTAINER, SECCOMP_POD};
 use serde_json::Value;
 
 use super::checks::{
     Found, Subject, bad_values, containers_named, found, name_of, plural, quoted, setters,
 };
 
-const ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
-const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const CAPABILITIES: &[&str] = &[
     "AUDIT_WRITE",
     "CHOWN",

@@ -79,7 +79,7 @@ impl Ledger {
         line.waiting.lock().push(Waiter { asked, answer });
         let (writer, namespace) = (self.writer.clone(), namespace.to_owned());
         // Others may depend on this write: it goes on if the client of this request leaves.
-        tasks::spawn("quota", async move {
+        tasks::detach("quota", async move {
             let _turn = line.turn.lock().await;
             let waiting = std::mem::take(&mut *line.waiting.lock());
             if !waiting.is_empty() {

@@ -311,7 +311,7 @@ fn settle(
     if !hook.fails_open {
         return Err(ApiError::internal(text));
     }
-    tracing::warn!(configuration = %hook.configuration, "going on without an answer: {text}");
+    tracing::warn!(configuration = %hook.configuration, "webhook failed open: {text}");
     attributes.notes.annotate(open, &hook.name);
     Ok(())
 }

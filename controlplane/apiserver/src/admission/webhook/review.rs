@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::admission::Attributes;
-use crate::handler::user_info;
+use crate::user::user_info;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 
 use kijabi_meta::cel::{CALL_MAX, Environment, Meter, Program, Refusal, Type, Value as CelValue};
+use kijabi_meta::well_known::CREDENTIAL_ID;
 use serde_json::{Value, json};
 
 use super::file::{Jwt, Source};
 use crate::user::User;
-
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 /// What makes a user.
 #[derive(Debug)]

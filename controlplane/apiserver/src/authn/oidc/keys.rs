@@ -69,7 +69,11 @@ impl Keys {
     /// Reads the keys until that has worked once.
     pub(crate) async fn prepare(self: Arc<Self>) {
         while let Err(why) = self.refresh().await {
-            tracing::warn!(issuer = self.issuer, why, "the issuer's keys cannot be read yet");
+            tracing::warn!(
+                issuer = self.issuer,
+                why,
+                "cannot fetch the OIDC issuer's keys, retrying"
+            );
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -1,11 +1,9 @@
 //! The configuration file, `EncryptionConfiguration` of apiserver.config.k8s.io/v1.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::SignedDuration;
 use serde::Deserialize;
 
 use super::cipher::{Cipher, CipherKind};
@@ -195,8 +193,7 @@ impl Kms {
             return refuse("name", &name, &why);
         }
         let timeout = timeout.unwrap_or_else(|| "3s".into());
-        let parsed = timeout.parse::<SignedDuration>().ok();
-        let parsed = parsed.and_then(|time| Duration::try_from(time).ok());
+        let parsed = kijabi_common::duration::parse(&timeout).ok();
         let Some(parsed) = parsed.filter(|time| !time.is_zero()) else {
             return refuse("timeout", &timeout, "timeout should be a positive value");
         };

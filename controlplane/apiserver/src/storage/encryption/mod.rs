@@ -110,16 +110,18 @@ impl Encryption {
                 Ok(rules) => {
                     if !wait_for_plugins(&rules).await {
                         tracing::error!(
-                            "a KMS plugin is silent: the configuration of encryption stays"
+                            "a KMS plugin does not answer; keeping the previous encryption configuration"
                         );
                         // It may answer at the next look.
                         known = None;
                         continue;
                     }
                     *self.rules.write() = Arc::new(rules);
-                    tracing::info!("the configuration of encryption was read anew");
+                    tracing::info!("reloaded the encryption configuration");
                 }
-                Err(error) => tracing::error!(%error, "the configuration of encryption stays"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot reload the encryption configuration; keeping the previous one")
+                }
             }
         }
     }

@@ -12,13 +12,9 @@ use super::{CONTAINER_LISTS, all_containers, placement_check};
 use crate::field::{FieldError, go_quoted};
 use crate::kinds::check;
 use crate::kinds::look::{EditFields, Look};
+use crate::well_known::DELETION_COST;
+pub(super) use crate::well_known::{APPARMOR, MIRROR, SECCOMP_CONTAINER, SECCOMP_POD};
 
-/// Marks a pod that a node runs from a file of its own.
-pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-pub(super) const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-pub(super) const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-pub(super) const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 
 /// Checks the annotations of a pod or a template, which stand at `path`.

@@ -48,9 +48,9 @@ fn put(out: &mut Vec<u8>, number: u32, value: &Value, element: &Element) {
     match element.shape {
         Shape::String => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
         Shape::Duration => {
-            let parsed = value.as_str().and_then(|text| text.parse::<jiff::SignedDuration>().ok());
+            let parsed = value.as_str().and_then(|text| kijabi_duration::parse_nanos(text).ok());
             let mut inner = Vec::new();
-            put_number(&mut inner, 1, parsed.unwrap_or_default().as_nanos() as u64);
+            put_number(&mut inner, 1, parsed.unwrap_or_default() as u64);
             put_bytes(out, number, &inner);
         }
         Shape::Bytes => {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use kijabi_common::clock::{self, Instant};
-use kijabi_common::{rng, tasks};
+use kijabi_common::{panics, rng, tasks};
 use parking_lot::Mutex;
 use prost::Message;
 use ring::hkdf;
@@ -147,13 +147,15 @@ impl Plugin {
             own: watch::Sender::new(None),
             seeds: Mutex::default(),
         });
-        tasks::spawn("kms", Self::keep(Arc::downgrade(&plugin)));
+        tasks::detach("kms", Self::keep(Arc::downgrade(&plugin)));
         Ok(plugin)
     }
 
     async fn keep(of: Weak<Self>) {
         while let Some(plugin) = of.upgrade() {
-            let outcome = plugin.refresh().await;
+            // The task lives as long as the plugin, so it is its own owner.
+            let outcome = panics::catch_async("kms", plugin.refresh()).await;
+            let outcome = outcome.unwrap_or_else(|panic| Err(panic.to_string()));
             let pause = if outcome.is_ok() { PERIOD } else { RETRY };
             if let Err(why) = outcome {
                 tracing::error!(plugin = plugin.name, why, "the KMS plugin is not healthy");

@@ -1,0 +1,44 @@
+//! The keys of labels, annotations and taints that more than one component uses.
+//!
+//! New keys of Kijabi's own begin with `kijabi.io/`.
+
+/// The label with a node's host name.
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The label and taint of control plane nodes.
+pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The label that ties an EndpointSlice to its Service.
+pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+/// The taint of a node that is not ready.
+pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
+/// The taint of a node that has stopped reporting.
+pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// The taint of a cordoned node.
+pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+/// The annotation of a mirror pod.
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
+/// The annotation that orders pods for scaling down.
+pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+/// The deprecated annotation of a pod's seccomp profile.
+pub const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+/// The prefix of the same for a container.
+pub const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
+/// The prefix of the deprecated annotation of a container's AppArmor profile.
+pub const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The deprecated annotation of an Ingress's class.
+pub const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
+/// The deprecated annotation of a claim's class.
+pub const STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+/// The signer of client certificates.
+pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+/// The key in a user's `extra` that identifies the credential.
+pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+/// The annotation of a node with its ingress controller's ports.
+pub const INGRESS_PORTS: &str = "kijabi.io/ingress-ports";
+/// The annotation of a node with the ports that no Service may take, such as `22/TCP,4789/UDP`.
+pub const RESERVED_PORTS: &str = "kijabi.io/reserved-ports";
+/// `enabled` or `disabled`: whether LoadBalancer Services may get a node's address.
+pub const SERVICE_LB: &str = "kijabi.io/servicelb";
+/// The provisioner, finalizer and annotation of local volumes.
+pub const LOCAL_PATH: &str = "kijabi/local-path";
+/// The label with a local volume's node.
+pub const NODE_LABEL: &str = "kijabi/node";
