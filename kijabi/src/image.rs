@@ -80,7 +80,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Import { files, base_name, node } => {
             let repository = base_name.map(|name| {
-                let full = reference::normalize(&name).context("--base-name is no image name")?;
+                let full =
+                    reference::normalize(&name).context("--base-name is not a valid image name")?;
                 anyhow::Ok(reference::repository(&full).to_owned())
             });
             import(&node.socket()?, &files, repository.transpose()?.as_deref()).await

@@ -65,14 +65,14 @@ impl Balancers {
             known = outcome.is_ok().then_some(wanted);
             match outcome {
                 Ok(new) if !new.is_empty() => {
-                    tracing::info!(addresses = ?new, "this node answers for load balancers");
+                    tracing::info!(addresses = ?new, "announcing load balancer addresses");
                     tokio::select! {
                         () = shutdown.wait() => return,
                         () = tell(&new) => {}
                     }
                 }
                 Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "load balancers' addresses are not set"),
+                Err(error) => tracing::warn!(%error, "cannot set load balancer addresses"),
             }
             tokio::select! {
                 () = shutdown.wait() => return,

@@ -65,8 +65,7 @@ impl Bridge {
     pub async fn run(self, monitor: Arc<Monitor>) {
         let (mut rules, mut links) = (monitor.rules(), monitor.links());
         let mut tables = self.tables();
-        let mut check = tokio::time::interval(CHECK_EVERY);
-        check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check = kijabi_common::clock::every(CHECK_EVERY);
         let (mut has_rules, mut has_links) = (false, false);
         loop {
             tokio::select! {

@@ -12,6 +12,7 @@ use k8s_openapi::ClusterResourceScope;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::Key;
+use kijabi_client::well_known::{INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 use kube::api::{Patch, PatchParams};
 use serde::Deserialize;
 use serde_json::json;
@@ -22,11 +23,6 @@ use crate::{Backend, ReservedPorts, cidr};
 
 /// The node's [`Backend`]. Agents that lack it route directly within a subnet and have no tunnel there.
 const BACKEND: &str = "kijabi.io/pod-network";
-/// `enabled` or `disabled`: whether LoadBalancer Services may get the node's address.
-const SERVICE_LB: &str = "kijabi.io/servicelb";
-/// Lists such as `22/TCP,4789/UDP`.
-const RESERVED_PORTS: &str = "kijabi.io/reserved-ports";
-const INGRESS_PORTS: &str = "kijabi.io/ingress-ports";
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// What is read of a Node. Its images and conditions would take most of the memory.

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
+use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_common::tasks::Shutdown;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -18,8 +19,6 @@ use tokio::sync::Notify;
 
 use crate::nodes::SeenNode;
 
-/// The label by which a slice names its service.
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The index of slices by their service.
 const BY_SERVICE: &str = "service";
 /// The index of services by their own address, and of slices by their endpoints' addresses.

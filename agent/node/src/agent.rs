@@ -222,12 +222,12 @@ async fn watch_runtime(paths: Paths, shutdown: Shutdown) {
             () = tokio::time::sleep(RUNTIME_LOOK_EVERY) => {}
         }
         if let Err(error) = containerd::log::rotate(&paths.log_file()) {
-            tracing::warn!(%error, "containerd's log was not rotated");
+            tracing::warn!(%error, "cannot rotate containerd's log");
         }
         if containerd::running(&paths).is_none() {
             match containerd::ensure(&paths).await {
-                Ok(_) => tracing::warn!("containerd was gone and was started again"),
-                Err(error) => tracing::error!(%error, "containerd is gone"),
+                Ok(_) => tracing::warn!("containerd exited and was restarted"),
+                Err(error) => tracing::error!(%error, "cannot restart containerd"),
             }
         }
     }

@@ -68,7 +68,7 @@ impl Config {
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     if config.count > NODES_MAX {
         return Err(Error::Config(format!(
-            "{} simulated nodes asked for, {NODES_MAX} is the most",
+            "{} hollow nodes requested; the maximum is {NODES_MAX}",
             config.count
         )));
     }

@@ -30,7 +30,7 @@ pub const LEASE_SECONDS: i32 = 40;
 /// Events waiting to be sent; more are dropped, as the kubelet drops them.
 pub const EVENT_QUEUE_MAX: usize = 1_000;
 /// Recent events remembered so that a repeat is counted instead of created.
-pub const EVENT_MEMORY_MAX: usize = 4_096;
+pub const EVENT_MEMORY_MAX: usize = kijabi_client::limits::EVENT_MEMORY_MAX;
 /// Image pulls at one time on a node.
 pub const PULLS_MAX: usize = 4;
 /// Log rotation: largest size of the current file (the kubelet's `containerLogMaxSize`).

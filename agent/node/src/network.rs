@@ -172,7 +172,7 @@ impl Network<'_> {
                 Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network()) })
             }
             Err(error) => {
-                tracing::error!(%error, "this node does not answer for the cluster's names");
+                tracing::error!(%error, "cannot serve cluster DNS on this node");
                 None
             }
         }

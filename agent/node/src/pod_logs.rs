@@ -67,7 +67,7 @@ impl PodLogs<'_> {
         let log = own.join(container).join(format!("{attempt}.log"));
         let made = std::fs::create_dir_all(self.links()).and_then(|()| symlink(log, &link));
         if let Some(error) = made.err().filter(|it| it.kind() != io::ErrorKind::AlreadyExists) {
-            tracing::warn!(link = %link.display(), %error, "a container's log has no link");
+            tracing::warn!(link = %link.display(), %error, "cannot link a container's log");
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
 
 fn restore(args: &flags::Restore) -> anyhow::Result<()> {
     let file = args.file.display();
-    anyhow::ensure!(!args.file.is_dir(), "{file} is a folder: use kijabi import");
+    anyhow::ensure!(!args.file.is_dir(), "{file} is a directory: use kijabi import");
     anyhow::ensure!(
         !cluster::is_backup(&args.file),
         "{file} is a cluster backup: use `kijabi recover --from-backup` or `kijabi init --from-backup`"
@@ -92,7 +92,7 @@ pub(crate) fn export(args: flags::Export) -> anyhow::Result<()> {
 
 fn restored(restored: &Restored, data_dir: &std::path::Path, format: Format) -> anyhow::Result<()> {
     if let Some(torn) = &restored.torn {
-        tracing::warn!(at = torn, "etcd's log breaks off in the middle of a record, as by a crash");
+        tracing::warn!(at = torn, "etcd's WAL ends with a partial record, as after a crash");
     }
     print::restored(restored, data_dir, format)
 }

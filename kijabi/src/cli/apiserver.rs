@@ -175,7 +175,7 @@ impl Apiserver {
         };
         if config.anonymous_auth && config.authorization.modes.contains(&Mode::AlwaysAllow) {
             tracing::warn!(
-                "--anonymous-auth is turned off: AlwaysAllow would let strangers do anything"
+                "--anonymous-auth is turned off: AlwaysAllow would authorize anonymous requests"
             );
             config.anonymous_auth = false;
         }

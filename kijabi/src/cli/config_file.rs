@@ -57,12 +57,12 @@ fn named_file(arguments: &[OsString]) -> Option<OsString> {
 /// Names and values, lists joined by commas. What is false is left out.
 fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
     let Value::Object(map) = serde_saphyr::from_str(text)? else {
-        bail!("the file is no map from names of flags to values");
+        bail!("the file is not a map from flag names to values");
     };
     let scalar = |name: &str, value: &Value| match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-        _ => bail!("{name} is neither a text nor a list of texts"),
+        _ => bail!("{name} must be a string or a list of strings"),
     };
     let mut found = Vec::new();
     for (name, value) in &map {

@@ -117,10 +117,10 @@ pub(crate) struct Init {
     #[arg(long, default_value = "24h0m0s")]
     pub(crate) token_ttl: String,
     /// Range of all pods' addresses; 172.16.0.0/16 if not given.
-    #[arg(long)]
+    #[arg(long, value_parser = super::ipv4_range)]
     pub(crate) pod_network_cidr: Option<String>,
     /// Range of services' addresses; 10.96.0.0/16 if not given.
-    #[arg(long)]
+    #[arg(long, value_parser = super::ipv4_range)]
     pub(crate) service_cidr: Option<String>,
     /// The cluster's DNS domain; cluster.local if not given.
     #[arg(long)]

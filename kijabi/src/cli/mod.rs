@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use k8s_openapi::jiff::{self, SignedDuration};
+use k8s_openapi::jiff::SignedDuration;
 
 use crate::backup::flags as backup;
 use crate::cli::ingress::IngressPorts;
@@ -185,7 +185,7 @@ pub(crate) struct Up {
     #[arg(long)]
     pub(crate) listen_client_urls: Vec<String>,
     /// Range of all pods' addresses.
-    #[arg(long, default_value = "172.16.0.0/16")]
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
     pub(crate) cluster_cidr: String,
     #[command(flatten)]
     pub(crate) network: crate::cli::network_flags::NetworkFlags,
@@ -312,7 +312,7 @@ pub(crate) struct ControllerManager {
     #[arg(long)]
     pub(crate) root_ca_file: Option<PathBuf>,
     /// Range of all pods' addresses; each node gets a part.
-    #[arg(long, default_value = "172.16.0.0/16")]
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
     pub(crate) cluster_cidr: String,
     /// CA certificate that signs approved certificate requests; none are signed without it.
     #[arg(long, requires = "cluster_signing_key_file")]
@@ -351,7 +351,7 @@ pub(crate) struct Agent {
     #[arg(long)]
     pub(crate) pod_cidr: Option<String>,
     /// Range of all pods' addresses: traffic from pods to elsewhere leaves as the node's.
-    #[arg(long, default_value = "172.16.0.0/16")]
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
     pub(crate) cluster_cidr: String,
     /// Service address of the cluster's DNS, for pods. The agent answers there itself, unless the service
     /// has endpoints.
@@ -393,10 +393,15 @@ pub(crate) struct Agent {
     pub(crate) hollow_taints: Vec<String>,
 }
 
-/// A duration as Go writes it.
+/// A duration in Go's notation. Forms such as `2min` stay valid, because a release accepted them.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let span: SignedDuration = text.parse().map_err(|error: jiff::Error| error.to_string())?;
-    Duration::try_from(span).map_err(|_| "a duration must not be negative".to_owned())
+    let released = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
+    kijabi_common::duration::parse(text).or_else(|error| released().ok_or(error.to_string()))
+}
+
+/// An IPv4 range in CIDR notation, checked before any role starts.
+pub(crate) fn ipv4_range(text: &str) -> Result<String, String> {
+    kijabi_network::cidr::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -149,7 +149,7 @@ struct AuditFlags {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("it has to be key=value")?;
+    let (key, value) = text.split_once('=').ok_or("expected key=value")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -157,7 +157,7 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
     text.split_once('-')
         .and_then(|(first, last)| first.parse::<u16>().ok().zip(last.parse::<u16>().ok()))
         .filter(|(first, last)| (1..=*last).contains(first))
-        .ok_or_else(|| "it has to be a range of ports, such as 30000-32767".to_owned())
+        .ok_or_else(|| "expected a port range, such as 30000-32767".to_owned())
 }
 
 impl OidcFlags {

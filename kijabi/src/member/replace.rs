@@ -66,7 +66,7 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(async move {
             let successor = exchange(&access, &replace).await?;
-            say(format_args!("start it on its empty folder with its usual flags and"));
+            say(format_args!("start it on its empty directory with its usual flags and"));
             say(format_args!("  kijabi store {}", successor.flags().join(" ")));
             promote(&access, &successor).await
         });
@@ -96,7 +96,7 @@ fn parse(flags: &[String], more: &[String]) -> anyhow::Result<Config> {
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into()));
     let is_file = |flag: &String| flag.trim_start_matches('-').starts_with("config-file");
-    ensure!(!flags.iter().any(is_file), "with --config-file etcd's flags do not count; give flags");
+    ensure!(!flags.iter().any(is_file), "--config-file is not supported here; pass etcd's flags");
     match config::parse(flags.iter().chain(more).cloned(), environment)? {
         Parsed::Run(config) => Ok(*config),
         Parsed::Version | Parsed::Help => bail!("the flags do not start a member"),
@@ -107,7 +107,7 @@ fn check_folder(config: &Config) -> anyhow::Result<()> {
     let member = config.data_dir.join("member");
     ensure!(
         !member.exists(),
-        "{} has data; a member that lost its data starts on an empty folder, so move it away first",
+        "{} has data; a member that lost its data starts on an empty directory, so move it away first",
         member.display()
     );
     Ok(())

@@ -33,7 +33,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
         ("sa.pub", "service.key"),
     ] {
         let read = super::read(&tls.join(file));
-        files.insert(name.to_owned(), read.context("this is not the folder of a k3s server")?);
+        files.insert(name.to_owned(), read.context("this is not the directory of a k3s server")?);
     }
     // Of several keys this one signs; the others are from before.
     let current = tls.join("service.current.key");

@@ -60,7 +60,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
     let manifest = |name: &str| {
         let path = folder.join("manifests").join(format!("{name}.yaml"));
         Arguments::of_manifest(&path).context(
-            "this is not the folder of a control-plane machine of kubeadm, or its manifests were moved away: \
+            "this is not the directory of a control-plane machine of kubeadm, or its manifests were moved away: \
              they tell how the cluster was set up",
         )
     };
@@ -131,7 +131,7 @@ fn keys(
     };
     take("ca.crt", file(folder, api, "client-ca-file", "ca.crt"))?;
     take("ca.key", file(folder, controllers, "cluster-signing-key-file", "ca.key")).context(
-        "the key of the cluster's authority has to be on this machine: it signs the certificates of nodes",
+        "the cluster's CA key must be on this machine: it signs the certificates of nodes",
     )?;
     take("sa.key", file(folder, api, "service-account-signing-key-file", "sa.key"))?;
     if let Some(path) = api.get("encryption-provider-config") {

@@ -173,7 +173,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 /// The names and addresses in a certificate of the old API server, and the cluster's domain.
 fn names_in(certificate: &Path) -> anyhow::Result<(Vec<String>, String)> {
     let pem = read(certificate)?;
-    let odd = || format!("{} is no certificate", certificate.display());
+    let odd = || format!("{} is not a certificate", certificate.display());
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok().with_context(odd)?;
     let parsed = pem.parse_x509().ok().with_context(odd)?;
     let Ok(Some(names)) = parsed.subject_alternative_name() else { bail!(odd()) };

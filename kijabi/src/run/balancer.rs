@@ -114,10 +114,12 @@ impl Balancer {
     ) -> anyhow::Result<Self> {
         let address = listener.local_addr().context("a bound socket has no address")?;
         let (choice, _) = watch::channel(Choice::new(servers));
-        let probe = Probe::new(ca_pem)?;
+        let probe = Arc::new(Probe::new(ca_pem)?);
         let balancer = Self { address, choice, unreachable: Arc::default() };
-        tasks::spawn_until("api-balancer", shutdown.clone(), balancer.clone().accept(listener));
-        tasks::spawn_until("api-probe", shutdown.clone(), balancer.clone().watch_servers(probe));
+        let (owner, this) = (super::chores::owner(), balancer.clone());
+        owner.spawn_until("api-balancer", shutdown, move || this.clone().accept(listener.clone()));
+        let this = balancer.clone();
+        owner.spawn_until("api-probe", shutdown, move || this.clone().watch_servers(probe.clone()));
         Ok(balancer)
     }
 
@@ -151,7 +153,7 @@ impl Balancer {
             match listener.accept().await {
                 Ok((client, _)) => {
                     let balancer = self.clone();
-                    tasks::spawn("api-connection", async move {
+                    tasks::detach("api-connection", async move {
                         balancer.pass_on(client).await;
                         drop(place);
                     });
@@ -164,7 +166,7 @@ impl Balancer {
         }
     }
 
-    async fn watch_servers(self, probe: Probe) {
+    async fn watch_servers(self, probe: Arc<Probe>) {
         let mut turn = 0_u32;
         // Nobody waits for the next turn who knows already that something is wrong.
         let mut in_need = false;
@@ -190,7 +192,7 @@ impl Balancer {
             in_need = !seen.contains(&Some(Health::Ready));
             if let Verdict::Use(next) = choice.judge(&seen) {
                 let server = choice.servers[next];
-                tracing::info!(from = %used, to = %server, "another API server is used");
+                tracing::info!(from = %used, to = %server, "switched to another API server");
                 self.choice.send_if_modified(|now| {
                     // The list may have changed meanwhile.
                     let place = now.servers.iter().position(|one| *one == server);

@@ -33,7 +33,7 @@ where
     R: Future<Output = anyhow::Result<()>>,
 {
     // Every role's TLS uses the same provider; an earlier call has already installed it.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kijabi_net::tls::provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .on_thread_park(kijabi_allocator::give_back)
@@ -44,7 +44,7 @@ where
         let mut terminate = signal(SignalKind::terminate()).context("cannot watch signals")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot watch signals")?;
         let asked = shutdown.clone();
-        let _watcher = tasks::spawn("signals", async move {
+        let _watcher = tasks::detach("signals", async move {
             let name = tokio::select! {
                 _ = terminate.recv() => "terminated",
                 _ = interrupt.recv() => "interrupt",
@@ -61,7 +61,7 @@ where
                     () = tokio::time::sleep(STOP_MAX) => {}
                 }
             }
-            tracing::error!("the clean stop was cut short");
+            tracing::error!("graceful shutdown aborted");
             std::process::exit(1);
         });
         role(shutdown).await

@@ -66,7 +66,7 @@ pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
     if !ends_in_time(pid).await {
         tracing::warn!("the cluster did not stop in time and is killed");
         rustix::process::kill_process(pid, Signal::KILL).context("cannot kill the cluster")?;
-        anyhow::ensure!(ends_in_time(pid).await, "the cluster's process does not end");
+        anyhow::ensure!(ends_in_time(pid).await, "the cluster's process did not exit");
     }
     Ok(())
 }

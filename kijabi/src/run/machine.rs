@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::supervisor::OnError;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks::Shutdown;
 use kijabi_pki::{Pki, StorePki, write_private};
 use kijabi_server::Member;
 use kijabi_server::config::TlsFiles;
@@ -23,14 +23,14 @@ use super::balancer;
 use super::balancer::Balancer;
 use super::clients::{self, ControlPlaneClients, Roles};
 use super::servers::Servers;
-use super::{holder, stored};
+use super::{chores, holder, stored};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
 use crate::run::{component, logging, up};
 use crate::setup::identity::NodeIdentity;
 use crate::setup::settings::{ControlPlane, Settings};
-use crate::setup::{address, encryption, expiry, layout, skew, store_args};
+use crate::setup::{address, encryption, expiry, layout, store_args};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
@@ -112,8 +112,7 @@ async fn with_store(
     let servers = Servers::new(data, Some(own), &settings.node_name);
     let known = servers.known(&settings.api_servers);
     let others = known.iter().copied().filter(|server| *server != own).collect();
-    let look = skew::look(others, pki.ca_pem().to_owned(), true);
-    tasks::spawn_until("version skew", clients.clone(), look);
+    chores::check_skew(others, pki.ca_pem().to_owned(), true, &clients);
     let balancer = Balancer::start(Arc::clone(local), known, pki.ca_pem(), &serving.0)?;
     let via = (balancer, servers);
     let running = async {
@@ -149,7 +148,7 @@ async fn start_control_plane_clients(
     let via = async |kubeconfig: &str| component::client_via(kubeconfig, Some(address)).await;
 
     let node = via(&pki.node_kubeconfig(&settings.node_name)?).await?;
-    tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
+    chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = holder::name(data, &settings.node_name)?;
     let control_plane = ControlPlaneClients {
@@ -181,8 +180,7 @@ async fn start_control_plane_clients(
             },
         );
     }
-    let label = up::label_control_plane(admin, settings.node_name.clone());
-    tasks::spawn_until("node role", stop.clone(), label);
+    chores::label_node(admin, settings.node_name.clone(), stop);
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
@@ -208,8 +206,7 @@ async fn worker(
     let servers = Servers::new(data, None, &settings.node_name);
     let known = servers.known(&settings.api_servers);
     let (stop, serving) = (term.child(), Serving::default());
-    let look = skew::look(known.clone(), ca_pem.clone(), false);
-    tasks::spawn_until("version skew", stop.clone(), look);
+    chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
     let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
@@ -217,7 +214,7 @@ async fn worker(
         renewed = renewed => renewed?,
     }
     let node = files.client(balancer.address())?;
-    tasks::spawn("api-servers", servers.follow(node.clone(), balancer.clone(), stop.clone()));
+    chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
     start_agent(settings, data, node, &files, &mut roles)?;
     let ended = tokio::select! {
@@ -238,7 +235,7 @@ fn start_agent(
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
     let folder = data.join(up::AGENT_FOLDER);
-    std::fs::create_dir_all(&folder).context("cannot make the agent's folder")?;
+    std::fs::create_dir_all(&folder).context("cannot create the agent's directory")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
     config.cni.clone_from(&settings.cni);
     config.network = settings.network.clone();

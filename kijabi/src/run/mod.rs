@@ -1,6 +1,7 @@
 //! Running roles: one by itself, all of one machine, or a whole cluster in this process.
 
 pub(crate) mod balancer;
+mod chores;
 pub(crate) mod clients;
 pub(crate) mod component;
 pub(crate) mod down;

@@ -67,7 +67,7 @@ impl Probe {
         let client = match self.client(server) {
             Ok(client) => client,
             Err(error) => {
-                tracing::warn!(%server, "the API server cannot be asked: {error:#}");
+                tracing::warn!(%server, "cannot probe the API server: {error:#}");
                 return Health::Gone;
             }
         };

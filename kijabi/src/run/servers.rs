@@ -75,7 +75,7 @@ impl Servers {
         }
         let text = serde_json::to_vec(found).expect("addresses are texts");
         if let Err(error) = write_private(&self.file, &text) {
-            tracing::warn!(%error, "the API servers' addresses cannot be kept");
+            tracing::warn!(%error, "cannot save the API servers' addresses");
         }
         balancer.set_servers(self.in_order(found.to_vec()));
     }

@@ -14,10 +14,9 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
-use kijabi_common::supervisor;
+use kijabi_common::supervisor::{self, Owner};
 use kijabi_common::tasks::{self, Shutdown};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use kijabi_net::tls::{self, Identity};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -66,37 +65,31 @@ impl ServingFlags {
             }
             bound => {
                 let listener = bound.with_context(|| format!("cannot listen on port {port}"))?;
-                tasks::spawn_until("serving", shutdown.clone(), accept(listener, tls, anonymous));
+                let listener = Arc::new(listener);
+                Owner::new("health-server").spawn_until("listener", shutdown, move || {
+                    accept(listener.clone(), tls.clone(), anonymous.clone())
+                });
             }
         }
         Ok(())
     }
 
     fn tls(&self) -> anyhow::Result<TlsAcceptor> {
-        let (chain, key) = match (&self.tls_cert_file, &self.tls_private_key_file) {
-            (Some(cert), Some(key)) => (
-                CertificateDer::pem_file_iter(cert)
-                    .and_then(Iterator::collect)
-                    .context("--tls-cert-file")?,
-                PrivateKeyDer::from_pem_file(key).context("--tls-private-key-file")?,
-            ),
+        let identity = match (&self.tls_cert_file, &self.tls_private_key_file) {
+            (Some(cert), Some(key)) => Identity::from_files(cert, key),
             _ => {
-                let made = rcgen::generate_simple_self_signed(
-                    ["localhost", "127.0.0.1"].map(String::from),
-                )?;
-                (
-                    vec![made.cert.der().clone()],
-                    PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into()),
-                )
+                let names = ["localhost", "127.0.0.1"].map(String::from);
+                let made = rcgen::generate_simple_self_signed(names)?;
+                let key = made.signing_key.serialize_pem();
+                Identity::from_pem(made.cert.pem().as_bytes(), key.as_bytes())
             }
         };
-        let config =
-            rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
-        Ok(Arc::new(config.context("the serving certificate cannot be used")?).into())
+        let identity = identity.context("cannot use --tls-cert-file and --tls-private-key-file")?;
+        Ok(Arc::new(tls::server(identity.resolver(), None, &[])).into())
     }
 }
 
-async fn accept(listener: TcpListener, tls: TlsAcceptor, anonymous: kube::Client) {
+async fn accept(listener: Arc<TcpListener>, tls: TlsAcceptor, anonymous: kube::Client) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = connections.clone().acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
@@ -104,7 +97,7 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, anonymous: kube::Client
             continue;
         };
         let served = serve(stream, tls.clone(), anonymous.clone());
-        tasks::spawn("serving-connection", async move {
+        tasks::detach("serving-connection", async move {
             let _ = tokio::time::timeout(CONNECTION_LIFE_MAX, served).await;
             drop(permit);
         });

@@ -15,7 +15,6 @@ use hyper_rustls::{
     DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt as _};
 use parking_lot::Mutex;
@@ -53,10 +52,7 @@ pub(crate) fn client(
 }
 
 fn connector(config: &kube::Config) -> anyhow::Result<Connector> {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(config.connect_timeout);
+    let tcp = kijabi_net::http::tcp(config.connect_timeout);
     let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let names: Arc<dyn ResolveServerName + Send + Sync> = match config.tls_server_name.clone() {
@@ -95,9 +91,7 @@ impl Pool {
         if let Some(free) = connections.iter().find(|it| Arc::strong_count(it) <= STREAMS_MAX) {
             return free.clone();
         }
-        let connection = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .pool_timer(TokioTimer::new())
+        let connection = kijabi_net::http::client()
             .http2_initial_stream_window_size(STREAM_WINDOW_BYTES)
             .http2_initial_connection_window_size(STREAM_WINDOW_BYTES * (STREAMS_MAX as u32 + 1))
             .http2_keep_alive_interval(PING_AFTER)
@@ -116,7 +110,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use hyper::body::Frame;
-    use hyper_util::rt::TokioIo;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use kijabi_common::tasks::{self, Shutdown};
     use rustls::pki_types::PrivateKeyDer;
 

@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::{ApiServer, Ipv4Cidr};
 use kijabi_common::supervisor::OnError;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks::Shutdown;
 use kijabi_pki::{Pki, write_private};
 use kijabi_server::Member;
 use kube::Api;
@@ -38,7 +38,7 @@ pub(crate) const INGRESS_USER: &str = "system:kijabi-ingress";
 pub(crate) const PID_FILE: &str = "kijabi.pid";
 /// How long the certificates last that the controllers sign.
 const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// How often it is looked whether the Node is there yet.
+/// Poll interval until the Node exists.
 const NODE_POLL: Duration = Duration::from_millis(500);
 
 /// Runs the cluster until `shutdown`, or until a role fails.
@@ -92,15 +92,18 @@ async fn with_store(
 pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
     anyhow::ensure!(
         !path.join("member").exists(),
-        "{0} is the data folder of a store or of etcd: use another one (to begin with that data: \
+        "{0} is the data directory of a store or of etcd: use another one (to begin with that data: \
          kijabi import {0} --data-dir NEW/store, then kijabi up --data-dir NEW)",
         path.display()
     );
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("cannot make the data folder {}", path.display()))?;
+    made.with_context(|| format!("cannot create the data directory {}", path.display()))?;
     let closed = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700));
-    closed.with_context(|| format!("cannot close the data folder {} to others", path.display()))?;
-    path.canonicalize().with_context(|| format!("cannot read the data folder {}", path.display()))
+    closed.with_context(|| {
+        format!("cannot restrict the permissions of the data directory {}", path.display())
+    })?;
+    path.canonicalize()
+        .with_context(|| format!("cannot read the data directory {}", path.display()))
 }
 
 /// The service address of the cluster's DNS; none if services have no room for it.
@@ -175,8 +178,7 @@ async fn start_clients(
         roles.start("hollow-nodes", config, kijabi_agent::hollow::run);
     } else {
         let config = agent_config(args, data, node_name, pki).await?;
-        let label = label_control_plane(admin, node_name.to_owned());
-        tasks::spawn_until("node role", shutdown.clone(), label);
+        super::chores::label_node(admin, node_name.to_owned(), shutdown);
         roles.start(clients::AGENT, config, kijabi_agent::run);
     }
     Ok(())
@@ -201,7 +203,7 @@ async fn agent_config(
 ) -> anyhow::Result<kijabi_agent::Config> {
     let client = component::client(&pki.node_kubeconfig(node_name)?).await?;
     let agent = data.join(AGENT_FOLDER);
-    std::fs::create_dir_all(&agent).context("cannot make the agent's folder")?;
+    std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
     addresses.extend(args.api.advertise_address);
     let serving = pki.node_serving(node_name, &addresses)?;

@@ -1,6 +1,5 @@
 //! Bootstrap tokens as `kijabi` makes them: random ones, their end, and the Secret that holds one.
 
-use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_common::rng;
@@ -60,23 +59,7 @@ fn rfc3339(seconds: u64) -> String {
 
 /// A time to live as Go writes it, such as `24h0m0s` or `0`: seconds, `None` for ever.
 pub(crate) fn ttl(text: &str) -> anyhow::Result<Option<u64>> {
-    let mut rest = text.trim();
-    let mut seconds = 0_u64;
-    if rest == "0" {
-        return Ok(None);
-    }
-    ensure!(!rest.is_empty(), "a duration is empty");
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-        let (number, after) = rest.split_at(digits);
-        let units = [("h", 3_600), ("m", 60), ("s", 1)];
-        let unit = units.iter().find(|(unit, _)| after.starts_with(unit));
-        let wrong = || format!("{text:?} is no duration such as 24h or 1h30m");
-        let (unit, factor) = unit.with_context(wrong)?;
-        let number: u64 = number.parse().ok().with_context(wrong)?;
-        seconds = seconds.saturating_add(number.saturating_mul(*factor));
-        rest = &after[unit.len()..];
-    }
+    let seconds = kijabi_common::duration::parse(text.trim())?.as_secs_f64().ceil() as u64;
     Ok((seconds > 0).then_some(seconds))
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn sign(client: &Client, node: &str, purpose: Purpose) -> anyho
     let created = requests
         .create(&PostParams::default(), &request)
         .await
-        .context("the certificate cannot be asked for")?;
+        .context("cannot create the CertificateSigningRequest")?;
     let name = created.metadata.name.context("the request has no name")?;
     let mut changes = watch_object(requests, &name).default_backoff().boxed();
     let answer = async {
@@ -89,7 +89,8 @@ fn request(
         Purpose::Client => Vec::new(),
         Purpose::Serving(address) => vec![node.to_owned(), address.to_string()],
     };
-    let mut params = CertificateParams::new(names).context("the node's name is no host name")?;
+    let mut params =
+        CertificateParams::new(names).context("the node name is not a valid host name")?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
     params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
@@ -116,7 +117,7 @@ fn verdict(status: Option<&CertificateSigningRequestStatus>) -> anyhow::Result<O
         }
     }
     let Some(ByteString(pem)) = &status.certificate else { return Ok(None) };
-    Ok(Some(String::from_utf8(pem.clone()).context("the certificate is no PEM text")?))
+    Ok(Some(String::from_utf8(pem.clone()).context("the certificate is not PEM")?))
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(crate) async fn discover(
     let info = maps
         .get("cluster-info")
         .await
-        .with_context(|| format!("cannot read the cluster's description at {server}"))?;
+        .with_context(|| format!("cannot read cluster-info from {server}"))?;
     let ca_pem = verified(&info.data.unwrap_or_default(), token)?;
     if !trust.ca_cert_hashes.is_empty() {
         check_hashes(&ca_pem, &trust.ca_cert_hashes)?;
@@ -65,7 +65,7 @@ pub(crate) async fn is_signed(client: &Client, token: &BootstrapToken) -> anyhow
 
 /// The authority in the description, which the token must have signed.
 fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::Result<String> {
-    let kubeconfig = data.get("kubeconfig").context("the cluster's description is empty")?;
+    let kubeconfig = data.get("kubeconfig").context("cluster-info is empty")?;
     let signature = data.get(&format!("jws-kubeconfig-{}", token.id())).with_context(|| {
         format!(
             "the cluster does not know the token {}: it has expired, or is another cluster's",
@@ -74,21 +74,21 @@ fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::
     })?;
     ensure!(
         *signature == signature::detached(kubeconfig, token),
-        "the token {} has not signed the cluster's description: its secret part is wrong",
+        "the token {} has not signed cluster-info: its secret part is wrong",
         token.id()
     );
-    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).context("in the cluster's description")?;
+    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).context("in cluster-info")?;
     let cluster = kubeconfig.clusters.into_iter().find_map(|named| named.cluster);
     let ca = cluster.and_then(|cluster| cluster.certificate_authority_data);
-    let ca = ca.context("the cluster's description names no authority")?;
-    let ca = STANDARD.decode(ca).context("in its authority")?;
-    String::from_utf8(ca).context("in its authority")
+    let ca = ca.context("cluster-info names no CA")?;
+    let ca = STANDARD.decode(ca).context("in its CA")?;
+    String::from_utf8(ca).context("in its CA")
 }
 
 /// The hash of a certificate's public key (RFC 7469), as `sha256:<hex>`.
 pub(crate) fn ca_cert_hash(ca_pem: &str) -> anyhow::Result<String> {
     let der = pem::certificates(ca_pem)?.swap_remove(0);
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("in the authority")?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("in the CA")?;
     let hash = digest::digest(&digest::SHA256, certificate.public_key().raw);
     Ok(hash.as_ref().iter().fold("sha256:".to_owned(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("a String takes all");
@@ -98,13 +98,12 @@ pub(crate) fn ca_cert_hash(ca_pem: &str) -> anyhow::Result<String> {
 
 fn check_hashes(ca_pem: &str, wanted: &[String]) -> anyhow::Result<()> {
     if let Some(odd) = wanted.iter().find(|hash| !hash.starts_with("sha256:")) {
-        bail!("{odd:?} is no hash of the form sha256:<hex>");
+        bail!("{odd:?} is not a hash of the form sha256:<hex>");
     }
     let found = ca_cert_hash(ca_pem)?;
     ensure!(
         wanted.iter().any(|hash| hash.eq_ignore_ascii_case(&found)),
-        "the cluster's authority is {found}, not the one that was named: this is another cluster, \
-         or somebody is between here and there"
+        "the cluster's CA has the hash {found}, not the one that was named: this is another cluster, or the connection is intercepted"
     );
     Ok(())
 }
@@ -125,6 +124,6 @@ mod tests {
         data.insert("jws-kubeconfig-abcdef".into(), signature::detached("else", &token()));
         assert!(refused(&data).contains("secret part is wrong"));
         data.insert("jws-kubeconfig-abcdef".into(), signature::detached("clusters: []", &token()));
-        assert!(refused(&data).contains("names no authority"));
+        assert!(refused(&data).contains("names no CA"));
     }
 }

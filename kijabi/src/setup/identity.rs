@@ -39,7 +39,7 @@ impl NodeIdentity {
 
     fn put(&self, name: &str, text: &str) -> anyhow::Result<()> {
         std::fs::create_dir_all(&self.folder)
-            .with_context(|| format!("cannot make {}", self.folder.display()))?;
+            .with_context(|| format!("cannot create {}", self.folder.display()))?;
         Ok(write_private(&self.path(name), text.as_bytes())?)
     }
 
@@ -172,7 +172,7 @@ impl NodeIdentity {
 async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (name, address) = (settings.node_name.as_str(), settings.node_ip);
     let nodes: Api<Node> = Api::all(client.clone());
-    if nodes.get_opt(name).await.context("cannot look for the Node")?.is_none() {
+    if nodes.get_opt(name).await.context("cannot get the Node")?.is_none() {
         // A node may set its taints only when it registers.
         let spec = json!({"taints": settings.taints()?});
         let node = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}));
@@ -185,6 +185,6 @@ async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     nodes
         .patch_status(name, &PatchParams::default(), &patch)
         .await
-        .context("cannot say the Node's address")
+        .context("cannot set the Node's address")
         .map(|_| ())
 }

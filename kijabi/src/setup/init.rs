@@ -112,13 +112,11 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     let settings = first_machine(args, old.as_ref(), backup.as_deref())?;
     match Settings::load(data)? {
         Some(before) if before == settings && settings.restored_from.is_some() => {
-            say(format_args!(
-                "[init] going on with an earlier run, which has brought this cluster here"
-            ));
+            say(format_args!("[init] resuming an earlier run, which has restored this cluster"));
             say(format_args!("[init] `kijabi recover --from-backup` restores a backup again"));
         }
         Some(before) if before == settings => {
-            say(format_args!("[init] going on with an earlier run"));
+            say(format_args!("[init] resuming an earlier run"));
         }
         Some(_) => bail!(other_settings(args, data)),
         None => {
@@ -151,9 +149,7 @@ fn say_how_to_go_on(data: &Path, join: &str, key: Option<&CertificateKey>) {
     say(format_args!("\nTo add a worker, run there as root:"));
     say(format_args!("  {join}"));
     if let Some(key) = key {
-        say(format_args!(
-            "\nTo add a machine that carries the control plane, too, within two hours:"
-        ));
+        say(format_args!("\nTo add a control plane machine, run there within two hours:"));
         say(format_args!("  {join} --control-plane --certificate-key {key}"));
     }
 }
@@ -354,7 +350,7 @@ pub(crate) async fn wait_for_node(
 pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
-    let ready = ready.context("the Node says nothing of its state yet")?;
+    let ready = ready.context("the Node has no status yet")?;
     ensure!(ready.status == "True", "{}", ready.message.as_deref().unwrap_or("not ready"));
     Ok(())
 }
@@ -393,7 +389,7 @@ pub(crate) fn link_kubeconfig(data: &Path, link: &Path) -> anyhow::Result<()> {
     }
     if let Some(folder) = link.parent() {
         std::fs::create_dir_all(folder)
-            .with_context(|| format!("cannot make {}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
     }
     std::os::unix::fs::symlink(&own, link)
         .with_context(|| format!("cannot link {}", link.display()))

@@ -60,7 +60,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
                 "{} belongs to a machine that joined otherwise; `kijabi reset` takes it out",
                 data.display()
             );
-            say(format_args!("[join] going on with an earlier run"));
+            say(format_args!("[join] resuming an earlier run"));
             if !args.control_plane {
                 replace_expired_certificate(&args, &data, &settings.node_name).await?;
                 follow_cluster(&args, &data, &mut settings).await?;
@@ -235,7 +235,7 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
         ensure!(machine.etcd_arg.is_empty(), "--etcd-arg is for machines of the control plane");
     }
     say(format_args!("[preflight] checking this machine"));
-    let version = client.apiserver_version().await.context("cannot ask for the version")?;
+    let version = client.apiserver_version().await.context("cannot get the server's version")?;
     let own = kijabi_agent::KUBELET_VERSION;
     let misfit = skew::check(own, &version.git_version, args.control_plane).err();
     let plan = Plan { misfit, ..init::plan(data, &settings) };
@@ -301,7 +301,9 @@ async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
 async fn refuse_second(client: &Client, settings: &Settings, data: &Path) -> anyhow::Result<()> {
     let name = &settings.node_name;
     let nodes: Api<Node> = Api::all(client.clone());
-    let Some(node) = nodes.get_opt(name).await.context("cannot look for the node's name")? else {
+    let Some(node) =
+        nodes.get_opt(name).await.context("cannot check whether the node name is taken")?
+    else {
         return Ok(());
     };
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());

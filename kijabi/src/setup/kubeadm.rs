@@ -277,7 +277,7 @@ pub(crate) async fn upload_certs(
     let created = secrets
         .create(&kube::api::PostParams::default(), &secret)
         .await
-        .context("cannot write the end of the uploaded certificates")?;
+        .context("cannot set the expiry of the uploaded certificates")?;
     let mut metadata = named("kube-system", "kubeadm-certs");
     metadata.owner_references =
         Some(vec![k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference {

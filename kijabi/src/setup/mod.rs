@@ -64,7 +64,7 @@ pub(crate) fn api_client(
     }
     config.auth_info = auth;
     config.connect_timeout = Some(std::time::Duration::from_secs(5));
-    Client::try_from(config).context("a client of the API server cannot be made")
+    Client::try_from(config).context("cannot create an API client")
 }
 
 /// Runs a command until it ends or a signal arrives. Running it again completes it.

@@ -97,7 +97,7 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
         super::preflight_network::check(settings, plan.data, &mut add);
     }
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
-        let text = "swap is on: pods may become slow without a sign of it; swapoff -a";
+        let text = "swap is on, which can slow pods down; swapoff -a";
         add(false, "Swap", text.into());
     }
     if let Ok(disk) = rustix::fs::statvfs(plan.data) {

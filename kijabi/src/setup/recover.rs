@@ -78,7 +78,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     service::resume(&data)?;
     let client = init::wait_for_api(&data).await?;
     cluster_backup::forget_old_machines(&client, &settings.node_name, now).await?;
-    std::fs::remove_file(data.join(MARK)).context("cannot note the end of the recovery")?;
+    std::fs::remove_file(data.join(MARK)).context("cannot record the end of the recovery")?;
     say(format_args!(
         "[recover] {} is the only control plane machine. To add others, run `kijabi reset` on those \
          that were part of it, then there the line that this prints:\n  kijabi token create \

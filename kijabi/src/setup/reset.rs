@@ -47,7 +47,7 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         confirm("reset", &format!("This deletes the pods, store and keys in {place}, {volumes}."))?;
     }
     let mut settings = Settings::load(&data).unwrap_or_else(|error| {
-        say(format_args!("[reset] the cluster cannot be told: {error:#}"));
+        say(format_args!("[reset] cannot notify the cluster: {error:#}"));
         None
     });
     let mut failure = None;

@@ -168,7 +168,7 @@ pub(crate) fn write_file(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<
     let path = pki.join(file);
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)
-            .with_context(|| format!("cannot make {}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
     }
     Ok(write_private(&path, text)?)
 }

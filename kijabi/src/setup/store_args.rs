@@ -45,7 +45,7 @@ pub(crate) fn config(flags: &[String]) -> anyhow::Result<Config> {
     }
     match config::parse(flags().map(|flag| format!("--{flag}")), std::iter::empty())? {
         Parsed::Run(config) => Ok(*config),
-        Parsed::Version | Parsed::Help => bail!("these flags configure no store"),
+        Parsed::Version | Parsed::Help => bail!("these flags do not configure a store member"),
     }
 }
 

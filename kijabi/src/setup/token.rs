@@ -93,7 +93,7 @@ pub(crate) async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Resul
 
 fn join_command(data: &Path, token: &BootstrapToken) -> anyhow::Result<String> {
     let settings = Settings::load(data)?.context("this machine belongs to no cluster")?;
-    let plane = settings.control_plane.context("this machine carries no control plane")?;
+    let plane = settings.control_plane.context("this is not a control plane machine")?;
     let ca = data.join(up::PKI_FOLDER).join("ca.crt");
     let ca_pem =
         std::fs::read_to_string(&ca).with_context(|| format!("cannot read {}", ca.display()))?;

@@ -139,7 +139,7 @@ impl Sockets {
         shutdown: &Shutdown,
     ) {
         let Some(zone) = Zone::new(domain, directory) else {
-            tracing::error!(domain, "the cluster's domain is no name: no names are answered");
+            tracing::error!(domain, "invalid cluster domain; cluster DNS is disabled");
             return;
         };
         let waiting = Quota::new(DNS_WAITING_MAX);

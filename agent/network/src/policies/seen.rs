@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_client::pods::is_terminal;
 use serde::Deserialize;
 
 /// What is read of a pod.
@@ -100,7 +101,7 @@ impl kube::Resource for SeenPod {
 impl SeenPod {
     /// None if it has no address of its own, or somebody else may have that by now.
     pub(super) fn member(&self, node: &str) -> Option<Member> {
-        let is_over = matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let is_over = is_terminal(self.status.phase.as_deref());
         let address = self.status.pod_ip.as_deref().and_then(|it| it.parse().ok());
         address.filter(|_| !is_over && !self.spec.host_network)?;
         let ports = self.spec.containers.iter().flat_map(|container| &container.ports);

@@ -123,7 +123,7 @@ impl Servers {
             let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
                 Ok(listener) => listener,
                 Err(error) => {
-                    tracing::warn!(%error, port, service = %asked.0, "a health check port is not open");
+                    tracing::warn!(%error, port, service = %asked.0, "cannot listen on a health check node port");
                     self.pending.insert(port, asked);
                     continue;
                 }

@@ -21,6 +21,8 @@
 //!
 // Differs from Kubernetes: the proxy is a part of the node agent, and knows IPv4 only.
 
+use kijabi_common::backoff::Backoff;
+
 mod conntrack;
 mod dns;
 mod endpoints;
@@ -61,9 +63,8 @@ use crate::{Error, Monitor, Names, ReservedPorts};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Wait after a transaction that was refused; doubled up to [`RETRY_MAX`].
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(4);
+/// Waits after a transaction that was refused.
+const RETRY: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(4) };
 
 /// What the proxy of one node needs.
 pub struct Proxy {
@@ -142,7 +143,7 @@ impl Proxy {
         if let Some(port) = self.health_port {
             servers.serve_health(port).await;
         }
-        let (mut ready, mut retry) = (Some(ready), RETRY_AFTER);
+        let (mut ready, mut retries) = (Some(ready), RETRY.retries());
         loop {
             let began = clock::now();
             if self.sync(&changes, &mut state, &mut servers).await {
@@ -153,10 +154,9 @@ impl Proxy {
                     // Nobody may wait for it any more.
                     let _ = ready.send(());
                 }
-                retry = RETRY_AFTER;
+                retries.reset();
             } else {
-                tokio::time::sleep(retry).await;
-                retry = (retry * 2).min(RETRY_MAX);
+                tokio::time::sleep(retries.failed()).await;
                 continue;
             }
             tokio::select! {
@@ -296,7 +296,9 @@ impl State {
                 Ok(Ok(count)) => {
                     tracing::debug!(count, "UDP flows to former endpoints are forgotten");
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "UDP flows may go on to former endpoints"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "cannot delete conntrack entries of removed UDP endpoints")
+                }
             }
         }
         Ok(())

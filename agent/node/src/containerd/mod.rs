@@ -230,7 +230,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
     // A Unix socket's path has 107 bytes at most, and containerd makes "<socket>.ttrpc" too.
     if paths.socket.as_os_str().len() + ".ttrpc".len() > 107 {
         return Err(Error::Config(format!(
-            "the data folder's path is too long for a socket: {}",
+            "the data directory's path is too long for a socket: {}",
             paths.data.display()
         )));
     }

@@ -46,7 +46,7 @@ fn load(paths: &Paths) -> Result<Registries, Error> {
             Ok(registries)
         }
         Err(error) => {
-            tracing::error!(%error, "the registry settings stay as they were");
+            tracing::error!(%error, "cannot reload the registry settings; keeping the previous ones");
             let text = std::fs::read_to_string(&copy).unwrap_or_default();
             Ok(parse(&text, &file).unwrap_or_default())
         }

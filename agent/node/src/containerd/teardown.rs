@@ -29,7 +29,9 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         let started = if runs { Ok(()) } else { super::ensure(&paths).await.map(drop) };
         match started {
             Ok(()) => remove_pods(&paths).await,
-            Err(error) => tracing::warn!(%error, "pods are removed without containerd's help"),
+            Err(error) => {
+                tracing::warn!(%error, "containerd is unavailable; removing pods directly")
+            }
         }
         if let Some(process) = running(&paths) {
             stop(process).await;
@@ -54,7 +56,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         if let Err(error) = removed
             && containerd_was_here
         {
-            tracing::warn!(%error, "an nft table could not be removed");
+            tracing::warn!(%error, "cannot remove an nft table");
         }
     }
     if containerd_was_here {
@@ -105,7 +107,7 @@ async fn remove_pods(paths: &Paths) {
     let pods = match runtime.list().await {
         Ok(pods) => pods,
         Err(error) => {
-            tracing::warn!(%error, "the runtime's pods could not be listed");
+            tracing::warn!(%error, "cannot list pod sandboxes");
             return;
         }
     };
@@ -119,10 +121,10 @@ async fn remove_pods(paths: &Paths) {
             let runtime = runtime.clone();
             async move {
                 if let Err(error) = runtime.stop_sandbox(&id).await {
-                    tracing::warn!(%error, %id, "a sandbox could not be stopped");
+                    tracing::warn!(%error, %id, "cannot stop a sandbox");
                 }
                 if let Err(error) = runtime.remove_sandbox(&id).await {
-                    tracing::warn!(%error, %id, "a sandbox could not be removed");
+                    tracing::warn!(%error, %id, "cannot remove a sandbox");
                 }
             }
         })
@@ -217,7 +219,7 @@ async fn remove_device(device: &str) {
     }
     let done = crate::command::command("ip").args(["link", "delete", device]).status().await;
     if !done.is_ok_and(|status| status.success()) {
-        tracing::warn!(device, "the network device could not be removed");
+        tracing::warn!(device, "cannot remove the network device");
     }
 }
 

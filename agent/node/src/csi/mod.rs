@@ -125,7 +125,7 @@ impl Drivers {
     pub(crate) async fn run(self, shutdown: Shutdown) {
         for folder in ["plugins", "plugins_registry", "pods"] {
             if let Err(error) = std::fs::create_dir_all(self.root.join(folder)) {
-                tracing::warn!(%error, folder, "there will be no CSI drivers on this node");
+                tracing::warn!(%error, folder, "cannot create a plugin directory; CSI drivers are disabled");
                 return;
             }
         }
@@ -171,7 +171,7 @@ impl Drivers {
             if !self.dra.unregister(&path)
                 && let Some(name) = driver
             {
-                tracing::info!(driver = name, "the CSI driver is gone");
+                tracing::info!(driver = name, "CSI driver deregistered");
                 is_changed |= self.known.write().remove(&name).is_some();
             }
         }
@@ -185,7 +185,7 @@ impl Drivers {
             let driver = match self.register(&path).await {
                 Ok(driver) => driver,
                 Err(error) => {
-                    tracing::warn!(socket = %path.display(), error, "the plugin is not registered");
+                    tracing::warn!(socket = %path.display(), error, "plugin registration failed");
                     None
                 }
             };

@@ -73,7 +73,7 @@ impl Images {
             }
         }
         if freed > 0 {
-            tracing::info!(bytes = freed, "removed images that nobody used");
+            tracing::info!(bytes = freed, "removed unused images");
         }
         freed
     }

@@ -140,7 +140,7 @@ async fn end_those_over_limits(shared: &Shared, pods: &[Arc<Pod>]) -> bool {
 
 /// Ends the pod that should go first.
 async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
-    tracing::warn!(resource = starved.name(), "the node runs short, a pod has to go");
+    tracing::warn!(resource = starved.name(), "node pressure, evicting a pod");
     let candidates = match starved {
         Starved::Disk => {
             let disks = shared.stats.disks(shared).await;

@@ -224,7 +224,7 @@ impl Pulls {
             }
         });
         if let Err(error) = written {
-            tracing::warn!(%error, "the records of image pulls were not written");
+            tracing::warn!(%error, "cannot write the image pull records");
         }
     }
 

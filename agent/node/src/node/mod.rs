@@ -17,6 +17,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+pub(crate) use kijabi_client::errors::is_reason;
 use kijabi_common::tasks::Shutdown;
 use kube::ResourceExt as _;
 use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};
@@ -54,7 +55,7 @@ impl Heartbeat {
                 Ok(node) => return node,
                 Err(error) => {
                     let error = ApiError::from(error);
-                    tracing::warn!(node = self.facts.name, %error, "the node could not be registered");
+                    tracing::warn!(node = self.facts.name, %error, "cannot register the node");
                     tokio::time::sleep(RETRY_EVERY).await;
                 }
             }
@@ -98,7 +99,7 @@ impl Heartbeat {
                 }
                 Err(error) => {
                     let error = ApiError::from(error);
-                    tracing::warn!(node = self.facts.name, %error, "the node's status was not sent");
+                    tracing::warn!(node = self.facts.name, %error, "cannot update the node status");
                     last = None;
                     RETRY_EVERY
                 }
@@ -165,7 +166,10 @@ impl Heartbeat {
         let patch = Patch::Strategic(patch);
         nodes.patch_status(&self.facts.name, &PatchParams::default(), &patch).await?;
         for short_of in status::new_pressures(&before, &status) {
-            tracing::warn!(node = self.facts.name, "{short_of}: no more pods are placed here");
+            tracing::warn!(
+                node = self.facts.name,
+                "{short_of}: no new pods are scheduled on this node"
+            );
         }
         Ok(Some((status, clock)))
     }
@@ -182,7 +186,7 @@ impl Heartbeat {
                 }
                 Ok(Err(error)) => {
                     let error = ApiError::from(error);
-                    tracing::warn!(node = self.facts.name, %error, "the node's lease was not renewed");
+                    tracing::warn!(node = self.facts.name, %error, "cannot renew the node's Lease");
                     RETRY_EVERY
                 }
             };
@@ -239,15 +243,10 @@ impl Heartbeat {
 
 /// A little shorter or longer, so that many nodes started together do not stay in step.
 fn jittered(wait: Duration) -> Duration {
-    wait.mul_f64(0.96 + 0.08 * kijabi_common::rng::unit())
+    kijabi_common::backoff::jitter(wait, 0.96..1.04)
 }
 
 fn is_ready(status: &NodeStatus) -> bool {
     let mut conditions = status.conditions.iter().flatten();
     conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-}
-
-/// Whether the API refused for this reason.
-pub(crate) fn is_reason(error: &kube::Error, reason: &str) -> bool {
-    matches!(error, kube::Error::Api(status) if status.reason == reason)
 }

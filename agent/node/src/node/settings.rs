@@ -191,8 +191,7 @@ mod go_duration {
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        let parsed = String::deserialize(from)?.parse::<jiff::SignedDuration>();
-        parsed.and_then(Duration::try_from).map_err(D::Error::custom)
+        kijabi_common::duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
     }
 }
 

@@ -6,7 +6,12 @@
 
 use std::time::Duration;
 
+use kijabi_common::backoff;
+pub use kijabi_common::duration::format as go_duration;
+
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, BACKOFF_RESET_AFTER};
+
+const WAITS: backoff::Backoff = backoff::Backoff { min: BACKOFF_FIRST, max: BACKOFF_MAX };
 
 /// Milliseconds since the epoch, as the wall clock shows them.
 pub type Millis = i64;
@@ -39,7 +44,7 @@ impl Backoff {
     /// Notes that another try is made now, after a failure at `failed_at`.
     pub fn tried(&mut self, failed_at: Millis, now: Millis) {
         let wait = match self.current.filter(|(_, set)| !expired(*set, failed_at)) {
-            Some((wait, _)) => (wait * 2).min(BACKOFF_MAX),
+            Some((wait, _)) => WAITS.after(wait),
             None => BACKOFF_FIRST,
         };
         self.current = Some((wait, now));
@@ -55,16 +60,6 @@ pub fn left(at: Millis, now: Millis) -> Option<Duration> {
 /// Whether what was tried at `set` held long enough to start over.
 fn expired(set: Millis, failed_at: Millis) -> bool {
     failed_at - set > BACKOFF_RESET_AFTER.as_millis() as i64
-}
-
-/// A duration as Go prints it: `10s`, `1m20s`, `5m0s`.
-pub fn go_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, s) => format!("{s}s"),
-        (0, m, s) => format!("{m}m{s}s"),
-        (h, m, s) => format!("{h}h{m}m{s}s"),
-    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMountStatus};
+use kijabi_client::well_known::APPARMOR as APPARMOR_ANNOTATION;
 use parking_lot::Mutex;
 
 use super::Local;
@@ -14,7 +15,6 @@ use crate::pod_spec::all_containers;
 use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, Propagation, USER_NAMESPACE_IDS};
 use crate::volume::{Volumes, propagation};
 
-const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// The file in a pod's directory that records the first host ID of its user namespace.
 const RANGE_FILE: &str = "userns";
 

@@ -74,8 +74,7 @@ pub(crate) async fn run_gated(
         shared,
     };
 
-    let mut relist = tokio::time::interval(RELIST_EVERY);
-    relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut relist = kijabi_common::clock::every(RELIST_EVERY);
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
@@ -358,13 +357,13 @@ impl Dispatch {
             let (ns, name) =
                 (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
             let patch = serde_json::json!({"metadata": {"uid": meta.uid}, "status": status});
-            let mut pause = Duration::from_millis(200);
+            let mut retries =
+                Backoff { min: Duration::from_millis(200), max: REJECT_RETRY_MAX }.retries();
             while let Err(ApiError::Other(error) | ApiError::Conflict(error)) =
                 shared.source.patch_pod_status(&ns, &name, patch.clone()).await
             {
                 tracing::warn!(error, ns, name, "cannot report a rejected pod yet");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(REJECT_RETRY_MAX);
+                tokio::time::sleep(retries.failed()).await;
             }
         };
         let task =
@@ -391,7 +390,7 @@ impl Dispatch {
     /// The periodic pass over the runtime's pods, static pods and orphans.
     async fn relist(&mut self) {
         if let Err(error) = self.observe_runtime().await {
-            tracing::warn!(%error, "the runtime's pods could not be listed");
+            tracing::warn!(%error, "cannot list pod sandboxes");
             return;
         }
         let listed = self.seen.clone();
@@ -402,7 +401,7 @@ impl Dispatch {
         if self.changes_seen {
             for (uid, record) in listed.iter() {
                 if !self.workers.contains_key(uid) && !self.undecodable.contains(uid) {
-                    tracing::info!(%uid, name = record.name, "removing a pod the API does not know");
+                    tracing::info!(%uid, name = record.name, "removing an orphaned pod");
                     self.start(uid.clone(), orphan(uid, record), false);
                 }
             }
@@ -428,7 +427,7 @@ impl Dispatch {
                 let volumes = volumes.clone();
                 kijabi_common::tasks::spawn_isolated("remove-pod", self.shutdown.clone(), async move {
                     if let Err(error) = volumes.tear_down(&uid).await {
-                        tracing::warn!(%uid, %error, "an old pod's folder could not be removed");
+                        tracing::warn!(%uid, %error, "cannot remove an orphaned pod's directory");
                     }
                 })
             });

@@ -77,7 +77,7 @@ impl Worker {
                 }
             };
             if let Err(error) = done {
-                tracing::warn!(pod = %self.uid, %error, ?step, "a step failed");
+                tracing::warn!(pod = %self.uid, %error, ?step, "pod sync step failed");
                 outcome.failed = true;
                 return outcome;
             }

@@ -65,7 +65,7 @@ fn of_node(shared: &Shared) -> Vec<Login> {
     }
     let text = kijabi_common::config_text::read(&file).map_err(|error| error.to_string());
     text.and_then(|text| keyring::of_config(text.as_bytes())).unwrap_or_else(|error| {
-        tracing::error!(file = %file.display(), error, "the node's registry logins are not used");
+        tracing::error!(file = %file.display(), error, "cannot use the node's registry credentials");
         Vec::new()
     })
 }

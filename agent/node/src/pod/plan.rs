@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+pub use kijabi_client::pods::has_ended;
 
 use super::backoff::{Millis, go_duration, left};
 use super::ephemeral::ephemeral_containers;
@@ -149,11 +150,6 @@ impl Policy {
             Self::Never => false,
         }
     }
-}
-
-/// Whether the pod's phase is `Succeeded` or `Failed`.
-pub fn has_ended(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Succeeded" | "Failed"))
 }
 
 /// Whether a container whose run ended with this code is started again.

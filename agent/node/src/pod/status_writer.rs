@@ -81,7 +81,7 @@ impl StatusWriter {
             // Deleted, or another pod by this name: the watch will tell; nothing to write to.
             Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
             Err(ApiError::Other(error)) => {
-                tracing::warn!(pod = %Key::of(pod), %error, "the pod's status was not sent");
+                tracing::warn!(pod = %Key::of(pod), %error, "cannot update the pod status");
                 return false;
             }
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+use kijabi_client::pods::is_terminal;
 
 use super::execute::grace_of;
 use super::worker::{Update, Worker};
@@ -43,7 +44,7 @@ impl Worker {
                 // The grace period was shortened.
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(pod = %self.uid, error, "the pod could not be stopped yet");
+                    tracing::warn!(pod = %self.uid, error, "cannot stop the pod, retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -148,7 +149,7 @@ impl Worker {
     async fn report_end(&mut self, pod: &Pod) {
         let has_ended = |status: Option<&PodStatus>| {
             let phase = status.and_then(|it| it.phase.as_deref());
-            matches!(phase, Some("Succeeded" | "Failed"))
+            is_terminal(phase)
         };
         if has_ended(pod.status.as_ref()) || has_ended(self.writer.written()) {
             return;
@@ -166,7 +167,7 @@ impl Worker {
             match self.try_remove(pod).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::warn!(pod = %self.uid, error, "the pod could not be removed yet");
+                    tracing::warn!(pod = %self.uid, error, "cannot remove the pod, retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -209,7 +210,7 @@ impl Worker {
             match self.shared.source.delete_pod(&ns, &name, &self.uid).await {
                 Ok(()) | Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => return,
                 Err(ApiError::Other(error)) => {
-                    tracing::warn!(pod = %self.uid, %error, "the pod could not be deleted yet");
+                    tracing::warn!(pod = %self.uid, %error, "cannot delete the Pod object, retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }

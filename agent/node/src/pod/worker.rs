@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use kijabi_client::pods::is_terminal;
+use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::Instant;
 use tokio::sync::{Notify, watch};
 
@@ -27,7 +29,8 @@ use crate::volume::{Mounted, Places};
 /// How often volumes are brought up to date though nothing changed: tokens grow old.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
 /// Longest wait between two tries to set volumes up (the kubelet's).
-const MOUNT_RETRY_MAX: Duration = Duration::from_secs(122);
+const MOUNT_RETRY: Backoff =
+    Backoff { min: Duration::from_millis(500), max: Duration::from_secs(122) };
 /// Wait after something failed: long enough to show why, before the back-off shows itself.
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// Wait before a failed resize is tried again.
@@ -127,7 +130,7 @@ impl Worker {
             mounted: None,
             stale: false,
             prepared_at: None,
-            mount_retry: Duration::from_millis(500),
+            mount_retry: MOUNT_RETRY.min,
         }
     }
 
@@ -179,7 +182,7 @@ impl Worker {
             let observed = match self.shared.runtime.observe(&self.uid).await {
                 Ok(observed) => observed,
                 Err(error) => {
-                    tracing::warn!(pod = %self.uid, %error, "the runtime does not tell of the pod");
+                    tracing::warn!(pod = %self.uid, %error, "cannot get the pod's state from the runtime");
                     return AFTER_FAILURE;
                 }
             };
@@ -208,7 +211,7 @@ impl Worker {
                 return wait;
             }
             let status = self.status(pod, &observed, &plan.held, false);
-            let is_over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+            let is_over = is_terminal(status.phase.as_deref());
             // Whoever hears of the end detaches the volumes, so they are given back first.
             if is_over && observed.containers.iter().all(|it| it.state != RunState::Running) {
                 self.give_back_volumes().await;
@@ -236,7 +239,7 @@ impl Worker {
                 return Duration::ZERO;
             }
         }
-        tracing::warn!(pod = %self.uid, "the pod does not come to rest");
+        tracing::warn!(pod = %self.uid, "pod sync did not converge");
         AFTER_FAILURE
     }
 
@@ -269,7 +272,7 @@ impl Worker {
         if let Some(volumes) = &self.shared.volumes
             && let Err(error) = volumes.tear_down(&self.uid).await
         {
-            tracing::warn!(pod = %self.uid, %error, "the pod's volumes could not be removed");
+            tracing::warn!(pod = %self.uid, %error, "cannot remove the pod's volumes");
         }
         self.places.clear();
         self.mounted = None;
@@ -347,13 +350,13 @@ impl Worker {
             Ok(places) => {
                 self.places = places;
                 self.prepared_at = Some(kijabi_common::clock::now());
-                self.mount_retry = Duration::from_millis(500);
+                self.mount_retry = MOUNT_RETRY.min;
                 Ok(())
             }
             Err(error) if needed && self.places.is_empty() => {
                 self.shared.events.pod(pod, EventType::Warning, "FailedMount", error.to_string());
                 let wait = self.mount_retry;
-                self.mount_retry = (wait * 2).min(MOUNT_RETRY_MAX);
+                self.mount_retry = MOUNT_RETRY.after(wait);
                 Err(wait)
             }
             Err(error) => {

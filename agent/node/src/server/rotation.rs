@@ -45,7 +45,7 @@ pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
             for it in pod.observed.containers.iter().filter(|it| it.state == RunState::Running) {
                 let path = folder.join(&it.name).join(format!("{}.log", it.attempt));
                 if let Err(error) = rotate(&shared, &it.id, &path).await {
-                    tracing::warn!(path = %path.display(), %error, "a log was not rotated");
+                    tracing::warn!(path = %path.display(), %error, "cannot rotate a container's log");
                 }
             }
         }

@@ -6,39 +6,21 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::authentication::v1::UserInfo;
-use rustls::server::WebPkiClientVerifier;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use kijabi_net::tls::{self, Identity};
 
 use crate::{Error, ServerConfig};
 
 /// The server's side of TLS.
 pub(super) fn acceptor(config: &ServerConfig) -> Result<tokio_rustls::TlsAcceptor, Error> {
-    let bad =
-        |path: &std::path::Path, what: String| Error::Server(format!("{}: {what}", path.display()));
-    let certs = |path: &std::path::Path| -> Result<Vec<CertificateDer<'static>>, Error> {
-        CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
-            .map_err(|error| bad(path, error.to_string()))
-    };
-    let mut roots = rustls::RootCertStore::empty();
-    for ca in certs(&config.client_ca)? {
-        roots.add(ca).map_err(|error| bad(&config.client_ca, error.to_string()))?;
-    }
-    let key = PrivateKeyDer::from_pem_file(&config.key)
-        .map_err(|error| bad(&config.key, error.to_string()))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+    let bad = |error: tls::Error| Error::Server(error.to_string());
+    let ca = &config.client_ca;
+    let clients = tls::client_verifier(&tls::read(ca).map_err(bad)?)
+        .map_err(|error| bad(error.in_file(ca)))?
         .allow_unauthenticated()
         .build()
-        .map_err(|error| bad(&config.client_ca, error.to_string()))?;
-    let mut server = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Error::Server(error.to_string()))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(certs(&config.cert)?, key)
-        .map_err(|error| bad(&config.cert, error.to_string()))?;
-    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        .map_err(|error| Error::Server(format!("{}: {error}", ca.display())))?;
+    let identity = Identity::from_files(&config.cert, &config.key).map_err(bad)?;
+    let server = tls::server(identity.resolver(), Some(clients), tls::ANY_HTTP);
     Ok(tokio_rustls::TlsAcceptor::from(Arc::new(server)))
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
+use kijabi_client::well_known::MIRROR;
 use kijabi_common::supervisor;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
@@ -22,7 +23,6 @@ use crate::pod::{NodeContext, Shared};
 use crate::pod_spec::app_containers;
 use crate::time;
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
 const COMPONENT_IMAGE: &str = concat!("kijabi:", env!("CARGO_PKG_VERSION"));
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const RETRY_EVERY: Duration = Duration::from_secs(5);

@@ -65,7 +65,7 @@ const CADVISOR: &[Series] = &[
         it.usage.memory_limit.unwrap_or(0) as f64
     }),
     ("container_threads", "gauge", "Processes and threads", |it| it.usage.tasks as f64),
-    ("container_oom_events_total", "counter", "Processes killed for want of memory", |it| {
+    ("container_oom_events_total", "counter", "Processes killed for lack of memory", |it| {
         it.usage.oom_kills as f64
     }),
 ];

@@ -58,7 +58,7 @@ pub(super) async fn release(pod_folder: &Path) {
         let key = path.with_extension("").display().to_string();
         let arguments = ["images", "unmount", "--snapshotter", &mounter.snapshotter, "--rm", &key];
         if let Err(error) = mounter.ctr(&arguments).await {
-            tracing::warn!(error, "the snapshot of an image volume was not released");
+            tracing::warn!(error, "cannot release the snapshot of an image volume");
         }
     }
 }

@@ -12,6 +12,9 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::volumes::{PROVISIONED_BY, annotation, phase_of};
+use kijabi_client::well_known::{
+    LOCAL_PATH as PROVISIONER, LOCAL_PATH as FINALIZER, LOCAL_PATH as ROOT_NOTE, NODE_LABEL,
+};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -22,10 +25,6 @@ use super::blocking;
 use super::disk_image::{self, DiskImage};
 use crate::quantity::units;
 
-const PROVISIONER: &str = "kijabi/local-path";
-const FINALIZER: &str = "kijabi/local-path";
-const ROOT_NOTE: &str = "kijabi/local-path";
-const NODE_LABEL: &str = "kijabi/node";
 /// Annotation of a volume: [`PENDING`] from the provisioner, [`CREATED`] once the node has its data.
 const DATA: &str = "kijabi/data";
 const PENDING: &str = "pending";

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::future::select_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use kijabi_common::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -97,11 +98,11 @@ async fn follow<K>(
     sight: watch::Sender<Sight<K>>,
     is_immutable: fn(&K) -> bool,
 ) {
-    let mut pause = RETRY_FIRST;
+    let mut retries = Backoff { min: RETRY_FIRST, max: RETRY_MAX }.retries();
     while let Some(change) = changes.next().await {
         match change {
             Ok(object) => {
-                pause = RETRY_FIRST;
+                retries.reset();
                 let is_final = object.as_ref().is_some_and(is_immutable);
                 sight.send_replace(Sight::Known(object.map(Arc::new)));
                 if is_final {
@@ -117,8 +118,7 @@ async fn follow<K>(
                     }
                     is_news
                 });
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                tokio::time::sleep(retries.failed()).await;
             }
         }
     }

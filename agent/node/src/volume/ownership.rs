@@ -42,7 +42,9 @@ pub(super) fn give(root: &Path, group: u32) -> Result<(), String> {
         };
         if set(&entry, group).map_err(failed)? {
             if open_folders.len() >= VOLUME_DEPTH_MAX {
-                return Err(format!("{shown} has more than {VOLUME_DEPTH_MAX} levels of folders"));
+                return Err(format!(
+                    "{shown} has more than {VOLUME_DEPTH_MAX} levels of directories"
+                ));
             }
             open_folders.push((names(&entry).map_err(failed)?, entry));
         }

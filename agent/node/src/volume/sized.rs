@@ -58,7 +58,7 @@ impl SizedVolume {
         let image = self.image.as_deref();
         let grow = |bytes: i64| with_image(image, move |image| image.grow(bytes.unsigned_abs()));
         if let Err(error) = expand::finish(client, claim, source, grow).await {
-            tracing::warn!(claim = %self.claim, %error, "the volume was not expanded");
+            tracing::warn!(claim = %self.claim, %error, "cannot expand the volume");
         }
     }
 

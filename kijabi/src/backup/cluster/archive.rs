@@ -188,7 +188,7 @@ fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
         let mut from = Summed::new(&mut entry);
         if let Some(snapshot) = snapshot.filter(|_| name == SNAPSHOT) {
             let made = File::options().write(true).create_new(true).mode(0o600).open(snapshot);
-            let mut to = made.with_context(|| format!("cannot make {}", snapshot.display()))?;
+            let mut to = made.with_context(|| format!("cannot create {}", snapshot.display()))?;
             io::copy(&mut from, &mut to).context("the store's snapshot cannot be unpacked")?;
         } else if name == SNAPSHOT {
             io::copy(&mut from, &mut io::sink()).with_context(|| cut_short(path))?;

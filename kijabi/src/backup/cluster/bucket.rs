@@ -110,14 +110,15 @@ impl Bucket {
         let found = self.store.get(&Key::parse(key)?).await.map_err(told)?;
         let bytes = found.meta.size;
         let (mut parts, mut written) = (found.into_stream(), 0);
-        while let Some(part) =
-            timeout(SILENCE_MAX, parts.next()).await.context("the store has fallen silent")?
+        while let Some(part) = timeout(SILENCE_MAX, parts.next())
+            .await
+            .context("the object store stopped responding")?
         {
             let part = part.map_err(told)?;
             to.write_all(&part).await?;
             written += part.len() as u64;
         }
-        ensure!(written == bytes, "{written} of {bytes} bytes came");
+        ensure!(written == bytes, "received {written} of {bytes} bytes");
         to.sync_all().await?;
         Ok(())
     }

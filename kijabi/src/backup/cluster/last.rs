@@ -26,7 +26,7 @@ impl LastBackup {
         let location = to.clone().absolute().unwrap_or_else(|_| to.clone()).to_string();
         let text = serde_json::to_vec(&Self { time, location }).expect("both are texts");
         if let Err(error) = kijabi_pki::write_private(&data.join(FILE), &text) {
-            tracing::warn!(%error, "cannot note the time of the backup");
+            tracing::warn!(%error, "cannot record the time of the backup");
         }
     }
 

@@ -68,11 +68,11 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
     let prepared = tasks::blocking(move || {
         let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;
-        anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is being made")?))
+        anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is in progress")?))
     });
     let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
     let plane = settings.control_plane.as_ref();
-    let plane = plane.context("this is done on a machine of the control plane")?;
+    let plane = plane.context("run this on a control plane machine")?;
     let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
     variables.extend(given.clone());
     let (snapshot, status) = save_store(data).await?;
@@ -270,12 +270,13 @@ pub(crate) async fn forget_old_machines(
     // Nobody has to wait until the offices of those that are gone expire.
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
     for office in ["kube-scheduler", "kube-controller-manager", schedule::OFFICE] {
-        let lease = leases.get_opt(office).await.context("cannot look for the leaders")?;
+        let lease =
+            leases.get_opt(office).await.context("cannot list the leader election Leases")?;
         let renewed = lease.and_then(|lease| lease.spec?.renew_time);
         // Whoever has renewed it since is at work.
         if renewed.is_some_and(|renewed| renewed.0 <= saved) {
             let deleted = leases.delete(office, &DeleteParams::default()).await;
-            deleted.with_context(|| format!("cannot free the office {office}"))?;
+            deleted.with_context(|| format!("cannot release the Lease {office}"))?;
         }
     }
     let nodes: Api<Node> = Api::all(client.clone());
@@ -286,7 +287,7 @@ pub(crate) async fn forget_old_machines(
         if made.is_some_and(|made| made.0 <= saved) {
             let deleted = nodes.delete(&name, &DeleteParams::default()).await;
             deleted.with_context(|| format!("cannot delete the node {name}"))?;
-            say(format_args!("[restore] node {name} was deleted: its machine has to join anew"));
+            say(format_args!("[restore] node {name} was deleted: its machine must join again"));
         }
     }
     Ok(())

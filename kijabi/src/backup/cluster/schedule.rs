@@ -138,14 +138,14 @@ impl Keeper {
         let file = self.folder.join(&time::now().strftime(NAME).to_string());
         if let Location::File(folder) = &self.folder {
             let made = tokio::fs::create_dir_all(folder).await;
-            made.with_context(|| format!("cannot make {}", folder.display()))?;
+            made.with_context(|| format!("cannot create {}", folder.display()))?;
         }
         super::save(&self.data, &file, &self.s3).await?;
         let found = self.found().await?;
         for (_, old) in &found[..found.len().saturating_sub(self.keep)] {
             // Who may not delete, as with a lock against ransomware, still has a new backup.
             if let Err(error) = self.folder.join(old).remove(&self.s3).await {
-                tracing::warn!("an old backup stays: {error:#}");
+                tracing::warn!("cannot remove an old backup: {error:#}");
             }
         }
         Ok(file)
@@ -175,7 +175,7 @@ fn time_of(name: &str) -> Option<Timestamp> {
 /// The time between two backups, as Go writes durations.
 pub(crate) fn every(text: &str) -> anyhow::Result<Duration> {
     let seconds = bootstrap_token::ttl(text)?;
-    Ok(Duration::from_secs(seconds.context("the time between two backups is 0")?))
+    Ok(Duration::from_secs(seconds.context("the backup interval must be greater than 0")?))
 }
 
 #[cfg(test)]

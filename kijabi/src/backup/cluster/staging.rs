@@ -40,7 +40,7 @@ pub(super) fn beside(
     // What an interrupted run has left.
     let _ = std::fs::remove_dir_all(&staging);
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&staging);
-    created.with_context(|| format!("cannot make {}", staging.display()))?;
+    created.with_context(|| format!("cannot create {}", staging.display()))?;
     let made = make(&staging);
     if made.is_err() {
         // The next run removes it, too.
@@ -54,7 +54,7 @@ pub(super) fn beside(
 pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !staging(data).exists(),
-        "an earlier run was cut off while it brought a cluster here: run that again, or `kijabi reset`"
+        "an earlier restore or migration was interrupted: run it again, or `kijabi reset`"
     );
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
     if made.exists() && !place.exists() {
         let moved = std::fs::rename(&made, &place);
         let moved = moved.and_then(|()| std::fs::File::open(&store)?.sync_all());
-        moved.with_context(|| format!("cannot make {}", place.display()))?;
+        moved.with_context(|| format!("cannot create {}", place.display()))?;
         let _ = std::fs::remove_dir_all(&staging);
     }
     Ok(())
@@ -79,7 +79,7 @@ pub(crate) fn replace_store(data: &Path) -> anyhow::Result<()> {
     if place.exists() {
         let _ = std::fs::remove_dir_all(&aside);
         std::fs::rename(&place, &aside)
-            .with_context(|| format!("cannot make {}", aside.display()))?;
+            .with_context(|| format!("cannot create {}", aside.display()))?;
     }
     put_in_place(data)
 }

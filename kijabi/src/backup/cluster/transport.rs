@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures::TryFutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as Connector;
-use hyper_util::rt::TokioExecutor;
+use kijabi_net::tls::{self, Trust};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
     HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
@@ -18,10 +17,6 @@ use object_store::client::{
 };
 use object_store::{ClientOptions, Error, Result};
 use ring::{digest, hmac};
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-
-use crate::setup::pem;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// How long a store may take to begin an answer, which is after all of a part has gone up.
@@ -36,23 +31,10 @@ pub(super) struct Https(Client<HttpsConnector<Connector>, HttpRequestBody>);
 impl Https {
     /// `more` are certificates as PEM.
     pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        for der in more.map(pem::certificates).transpose()?.unwrap_or_default() {
-            roots.add(CertificateDer::from(der)).context("an authority's certificate")?;
-        }
-        let tls =
-            rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-        let mut connector = Connector::new();
-        connector.set_connect_timeout(Some(CONNECT_MAX));
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
-        let connector = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
-        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
+        let more = more.unwrap_or_default().as_bytes();
+        let tls = tls::client(Trust::SystemAnd(more), None, &[])?;
+        let connector = HttpsConnector::from((kijabi_net::http::tcp(Some(CONNECT_MAX)), tls));
+        Ok(Self(kijabi_net::http::client().build(connector)))
     }
 }
 

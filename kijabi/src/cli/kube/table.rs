@@ -74,7 +74,7 @@ impl Row {
         ensure!(verdict == "warn", "--{name} is not supported: {why}");
         if (name, value) == ("audit-log-mode", "blocking-strict") {
             bail!(
-                "--{name}={value} is not supported: a request goes on if its event is not logged"
+                "--{name}={value} is not supported: a request continues if its audit event is not logged"
             );
         }
         Ok(format!("--{name}={value} has no effect: {why}"))

@@ -1,0 +1,40 @@
+//! The background tasks of a machine that belong to none of its roles. Each is restarted after a panic.
+
+use std::net::SocketAddr;
+
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::Shutdown;
+use kube::Client;
+
+use super::balancer::Balancer;
+use super::servers::Servers;
+use super::up;
+use crate::setup::skew;
+
+/// The owner of such a task.
+pub(super) fn owner() -> Owner {
+    Owner::new("machine")
+}
+
+/// Warns if this binary's version does not fit those of the API servers.
+pub(super) fn check_skew(
+    servers: Vec<SocketAddr>,
+    ca_pem: String,
+    is_control_plane: bool,
+    stop: &Shutdown,
+) {
+    let check = move || skew::look(servers.clone(), ca_pem.clone(), is_control_plane);
+    owner().spawn_until("version-skew", stop, check);
+}
+
+/// Keeps the balancer's list of API servers up to date.
+pub(super) fn follow_servers(servers: Servers, node: Client, balancer: Balancer, stop: &Shutdown) {
+    let follow = move |stop| servers.clone().follow(node.clone(), balancer.clone(), stop);
+    owner().spawn("api-servers", stop, follow);
+}
+
+/// Labels this machine's Node as part of the control plane.
+pub(super) fn label_node(admin: Client, node_name: String, stop: &Shutdown) {
+    let label = move || up::label_control_plane(admin.clone(), node_name.clone());
+    owner().spawn_until("node-role", stop, label);
+}
