@@ -2,6 +2,9 @@
 //!
 //! A size is a ratchet: the counts below may only fall.
 
+#[path = "tidy/basics.rs"]
+mod basics;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,8 +65,13 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
 fn the_pure_crates_use_nothing_that_touches_the_world() {
     let impure =
         ["tokio", "tonic", "openraft", "rocksdb", "hyper", "kube", "rand", "rustix", "ring"];
-    for folder in ["store/machine", "controlplane/model", "controlplane/cel", "controlplane/kinds"]
-    {
+    for folder in [
+        "common/duration",
+        "store/machine",
+        "controlplane/model",
+        "controlplane/cel",
+        "controlplane/kinds",
+    ] {
         let used = dependencies(folder);
         for name in impure {
             assert!(!used.contains(name), "{folder} is pure but depends on {name}");
@@ -89,6 +97,7 @@ fn the_pure_crates_use_nothing_that_touches_the_world() {
 fn crates_use_only_what_they_may() {
     let may_not = [
         ("common/base", vec!["kijabi-"]),
+        ("store/client", vec!["kijabi-server", "kijabi-disk", "kijabi-machine"]),
         ("controlplane/model", vec!["kijabi-"]),
         ("controlplane/cel", vec!["kijabi-meta", "kijabi-common"]),
         ("proto", vec!["kijabi-"]),
@@ -126,26 +135,12 @@ fn crates_use_only_what_they_may() {
         ("agent/node", vec!["kijabi-apiserver", "kijabi-server", "kijabi-proto", "kijabi-meta"]),
     ];
     for (folder, banned) in may_not {
-        for name in dependencies(folder) {
+        // Durations are below everything.
+        for name in dependencies(folder).into_iter().filter(|name| name != "kijabi-duration") {
             let is_banned = banned
                 .iter()
                 .any(|ban| name == *ban || (ban.ends_with('-') && name.starts_with(ban)));
             assert!(!is_banned, "{folder} may not depend on {name}");
-        }
-    }
-}
-
-#[test]
-fn shared_code_is_not_written_again() {
-    // What a copy would contain, where it may stand, and what to use instead.
-    let rules = [
-        ("\"Ki\" =>", "controlplane/model/", "kijabi_model::quantity"),
-        ("watcher::watcher(", "controlplane/client/src/watch.rs", "kijabi_client::watch"),
-        ("from_custom_kubeconfig", "controlplane/client/", "kijabi_client::direct_config"),
-    ];
-    for (name, text) in sources().iter().filter(|(name, _)| !name.starts_with("tests/")) {
-        for (mark, home, instead) in rules {
-            assert!(name.starts_with(home) || !text.contains(mark), "{name}: use {instead}");
         }
     }
 }

@@ -126,12 +126,15 @@ fn what_stands_in_the_way_is_one_clear_line() {
     let file = folder.path().join("file");
     std::fs::write(&file, "not a folder").unwrap();
     let below = file.join("data").display().to_string();
-    refused(&["--data-dir", &below, "--secure-port=0"], "data folder");
+    refused(&["--data-dir", &below, "--secure-port=0"], "data directory");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "not a folder");
 
     let store = folder.path().join("store");
     std::fs::create_dir_all(store.join("member/snap")).unwrap();
-    refused(&["--data-dir", store.to_str().unwrap()], "is the data folder of a store or of etcd");
+    refused(
+        &["--data-dir", store.to_str().unwrap()],
+        "is the data directory of a store or of etcd",
+    );
     assert_eq!(std::fs::read_dir(&store).unwrap().count(), 1);
 
     let unknown = process::run(Command::new(process::kijabi()).args(["up", "--nonsense"]));

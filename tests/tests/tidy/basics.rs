@@ -1,0 +1,130 @@
+//! Each basic has one implementation, and each long-lived task an owner.
+
+use super::sources;
+
+/// The product's files without their comments and tests.
+fn product() -> Vec<(String, String)> {
+    let is_test = |name: &str| {
+        name.starts_with("tests/")
+            || ["/tests/", "/tests.rs", "/e2e", "/testing.rs"]
+                .iter()
+                .any(|part| name.contains(part))
+    };
+    let code = |text: &str| {
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        lines.collect::<Vec<_>>().join("\n")
+    };
+    let files = sources().into_iter().filter(|(name, _)| !is_test(name));
+    files.map(|(name, text)| (name, code(&text))).collect()
+}
+
+/// What a copy would contain, the paths where that may stand, and what to use instead.
+const RULES: &[(&[&str], &[&str], &str)] = &[
+    (&["\"Ki\" =>"], &["controlplane/model/"], "kijabi_model::quantity"),
+    (&["watcher::watcher("], &["controlplane/client/src/watch.rs"], "kijabi_client::watch"),
+    (&["from_custom_kubeconfig"], &["controlplane/client/"], "kijabi_client::direct_config"),
+    (&["first_timestamp:", "event_time:"], &["controlplane/client/"], "kijabi_client::events"),
+    (
+        &["pause * 2", "wait * 2", "(retry * 2", "delay * 2", "pause *= 2", "wait *= 2"],
+        &["common/base/"],
+        "kijabi_common::backoff",
+    ),
+    (&["rng::unit())"], &["common/base/"], "kijabi_common::backoff::jitter"),
+    (&["time::interval("], &["common/base/"], "kijabi_common::clock::every"),
+    (
+        &[
+            "\"ms\" =>",
+            "(\"h\", 3_600)",
+            "parse::<SignedDuration>",
+            "parse::<jiff::SignedDuration>",
+        ],
+        &["common/duration/", "kijabi/src/cli/mod.rs"],
+        "kijabi_common::duration",
+    ),
+    // CEL follows the parser of Go, with its messages.
+    (&["u32::MAX.checked_sh", "u32::MAX << (32"], &["controlplane/cel/"], "ipnet"),
+    (&["\"@midnight\""], &["controlplane/model/src/cron.rs"], "kijabi_model::cron"),
+    (
+        &["Config::builder(", "builder_with_provider", "ServerCertVerifier for", "ClientTlsConfig"],
+        // The store's listeners and peers follow etcd's flags: reloading, CRLs, allowed names.
+        &["common/net/", "store/server/src/serve/tls/"],
+        "kijabi_net::tls",
+    ),
+    (&["Client::builder(", "HttpConnector::new"], &["common/net/"], "kijabi_net::http"),
+    (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
+    (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),
+    (
+        &["=> status.code,", "status.reason == reason"],
+        &["controlplane/client/"],
+        "kijabi_client::errors",
+    ),
+    (
+        &["crate::handler"],
+        &["controlplane/apiserver/src/handler/", "controlplane/apiserver/src/apiserver.rs"],
+        "a module below the handlers",
+    ),
+];
+
+fn assert_none(found: &[String]) {
+    assert!(found.is_empty(), "\n{}", found.join("\n"));
+}
+
+#[test]
+fn shared_code_is_not_written_again() {
+    let mut found = Vec::new();
+    for (name, text) in product() {
+        for (marks, homes, instead) in RULES {
+            if !homes.iter().any(|home| name.starts_with(home))
+                && let Some(mark) = marks.iter().find(|mark| text.contains(**mark))
+            {
+                found.push(format!("{name} has `{mark}`: use {instead}"));
+            }
+        }
+    }
+    assert_none(&found);
+}
+
+#[test]
+fn well_known_keys_are_defined_once() {
+    const HOME: &str = "controlplane/model/src/well_known.rs";
+    let (home, others): (Vec<_>, Vec<_>) =
+        product().into_iter().partition(|(name, _)| name == HOME);
+    let mut found = Vec::new();
+    for key in home[0].1.split('"').skip(1).step_by(2) {
+        let definition = format!("&str = \"{key}\";");
+        let copies = others.iter().filter(|(_, text)| text.contains(&definition));
+        found.extend(copies.map(|(name, _)| format!("{name} defines {key}: use {HOME}")));
+    }
+    assert_none(&found);
+}
+
+/// Such a branch starves: its sleep begins again whenever another branch wins.
+#[test]
+fn periodic_work_does_not_hang_on_a_sleep_in_a_select() {
+    let mut found = Vec::new();
+    for (name, text) in product() {
+        for line in text.lines().filter(|line| line.contains("() = tokio::time::sleep(")) {
+            let is_periodic = line.contains("PERIOD)") || line.contains("EVERY)");
+            let only_wakes = line.ends_with("=> {}") || line.ends_with("=> true,");
+            if is_periodic && !only_wakes {
+                found.push(format!("{name}: use kijabi_common::clock::every: {line}"));
+            }
+        }
+    }
+    assert_none(&found);
+}
+
+/// Elsewhere a task belongs to the supervised role that starts it; here there is none.
+#[test]
+fn tasks_of_the_api_server_and_the_machine_have_an_owner() {
+    let mut found = Vec::new();
+    for (name, text) in product() {
+        if (name.starts_with("controlplane/apiserver/") || name.starts_with("kijabi/src/run/"))
+            && (text.contains("tasks::spawn(") || text.contains("tasks::spawn_until("))
+        {
+            found.push(format!("{name}: use supervisor::Owner, or tasks::detach for one request"));
+        }
+    }
+    assert_none(&found);
+}
