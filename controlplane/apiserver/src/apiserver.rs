@@ -33,6 +33,7 @@ use crate::filters::{Filters, InFlight};
 use crate::flowcontrol::{FlowControl, Table};
 use crate::handler::Handlers;
 use crate::health::{Check, Health};
+use crate::history::{HistoryRoutes, Peers, Recorder};
 use crate::issuer::Issuer;
 use crate::limits::SEATS_MAX;
 use crate::logs::Logs;
@@ -120,6 +121,7 @@ impl ApiServer {
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
         let backend = Backend::new(&config, &pki, &certificates, &shutdown)?;
+        let recording = record_history(&config, &backend.registry, &pki, &shutdown);
         let loopback = Loopback::new(backend.resources.clone());
         let bootstrap = Bootstrap {
             client: loopback.clone(),
@@ -150,6 +152,10 @@ impl ApiServer {
             let _ = serving.await;
             stop.trigger();
             let _ = bootstrapping.await;
+            // The process must not end while the history's database is open.
+            if let Some(recording) = recording {
+                let _ = recording.await;
+            }
             at_end.trigger();
         });
         Ok(Self {
@@ -295,6 +301,19 @@ impl Backend {
     }
 }
 
+/// Starts the history's recorder, if there is to be a history.
+fn record_history(
+    config: &Config,
+    registry: &Arc<Registry>,
+    pki: &Arc<Pki>,
+    shutdown: &Shutdown,
+) -> Option<tokio::task::JoinHandle<()>> {
+    let peers = Peers { registry: registry.clone(), pki: pki.clone(), own: config.advertised() };
+    let recording = registry.keep_history(&config.history)?;
+    let start = move |stop| Recorder::new(recording.clone(), peers.clone()).run(stop);
+    Some(registry.owner().spawn("history", shutdown, start))
+}
+
 /// Roles and bindings, kept up to date.
 fn policy_of(config: &Config, registry: &Registry) -> Arc<Policy> {
     let policy = Policy::new(view::KINDS.len());
@@ -395,6 +414,10 @@ fn filters(
             discovery: Discovery::new(&server_address),
             openapi,
             issuer: backend.issuer.clone(),
+            history: HistoryRoutes {
+                registry: registry.clone(),
+                authorizer: backend.authorizer.clone(),
+            },
             health: health(registry, &bootstrap.done, definitions, shutdown),
             metrics,
         },

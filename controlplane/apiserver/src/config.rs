@@ -14,6 +14,7 @@ use crate::authn::AuthenticationConfig;
 use crate::authn::token::Issuers;
 use crate::authz::AuthorizationConfig;
 use crate::certificates::TlsConfig;
+use crate::history::HistoryConfig;
 use crate::storage::{StoreOverride, StoreTls};
 
 /// When a server creates what Kijabi's clusters have beyond Kubernetes' own bootstrap objects.
@@ -86,6 +87,8 @@ pub struct Config {
     pub encryption_provider_config: Option<PathBuf>,
     /// Whether that file is read again when it changes.
     pub encryption_provider_config_reloads: bool,
+    /// The history of objects.
+    pub history: HistoryConfig,
     /// What it creates beyond Kubernetes' bootstrap objects.
     pub cluster_defaults: ClusterDefaults,
     /// Certificates in place of those in `pki_dir`, and the versions and ciphers of TLS.
@@ -128,6 +131,7 @@ impl Default for Config {
             audit: AuditConfig::default(),
             encryption_provider_config: None,
             encryption_provider_config_reloads: false,
+            history: HistoryConfig::default(),
             cluster_defaults: ClusterDefaults::default(),
             tls: TlsConfig::default(),
             authorization: AuthorizationConfig::default(),

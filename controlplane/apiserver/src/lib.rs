@@ -30,6 +30,7 @@ pub mod flowcontrol;
 mod forward;
 pub mod handler;
 pub mod health;
+pub mod history;
 pub mod impersonation;
 pub mod issuer;
 pub mod limits;

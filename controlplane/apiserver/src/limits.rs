@@ -128,3 +128,26 @@ pub const SEATS_MAX: usize = 1_000_000;
 pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
 /// Largest question to that webhook whose answer is remembered.
 pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
+
+/// How long the recorder collects changes for one write of the history.
+pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
+/// Bytes of objects after which it writes at once.
+pub const HISTORY_BATCH_BYTES: usize = 1 << 20;
+/// How often it drops old changes and notes how far it is, in milliseconds.
+pub const HISTORY_UPKEEP_MS: u64 = 60_000;
+/// How long it waits after a failure.
+pub const HISTORY_RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// It stops when less is free on its disk, or less than a quarter of a smaller disk.
+pub const HISTORY_FREE_BYTES_MIN: u64 = 1 << 30;
+/// How far another clock may be ahead, in milliseconds.
+pub const HISTORY_CLOCK_SKEW_MS: u64 = 5_000;
+/// How long a read waits for the recorder.
+pub const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a peer may be silent while its history is copied.
+pub const HISTORY_PEER_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Bytes of a client program's name that are kept.
+pub const HISTORY_CLIENT_BYTES_MAX: usize = 64;
+/// Changes in one answer, unless the request says how many.
+pub const HISTORY_CHANGES_DEFAULT: usize = 200;
+/// The most that it may say.
+pub const HISTORY_CHANGES_MAX: usize = 1_000;

@@ -37,6 +37,8 @@ pub struct Output {
     pub include: IncludeObject,
     /// Whether JSON is indented.
     pub pretty: bool,
+    /// The time up to which tables count ages, in milliseconds since 1970, if it is not the present.
+    pub now: Option<u64>,
 }
 
 impl Output {
@@ -63,7 +65,7 @@ impl Output {
         })?;
         let include = IncludeObject::parse(query.get("includeObject").unwrap_or_default())?;
         let agent = headers.get(header::USER_AGENT).and_then(|one| one.to_str().ok());
-        Ok(Self { form, include, pretty: is_pretty(query, agent.unwrap_or_default()) })
+        Ok(Self { form, include, pretty: is_pretty(query, agent.unwrap_or_default()), now: None })
     }
 
     /// What names this form: equal words, equal bytes.
@@ -112,7 +114,7 @@ impl Output {
             Shape::Object if self.form.managed == ManagedFields::Keep => Ok(Cow::Borrowed(object)),
             Shape::Object => Ok(Cow::Owned(self.trimmed(object.clone()))),
             Shape::Table(version) => {
-                let mut table = table::table(kind, version, headers, self.include, [object]);
+                let mut table = table::table(kind, version, headers, self, [object]);
                 table["metadata"] =
                     json!({"resourceVersion": object["metadata"]["resourceVersion"]});
                 Ok(Cow::Owned(table))
@@ -171,7 +173,7 @@ pub fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -
     if form.format == Format::Json {
         return response;
     }
-    let output = Output { form, include: IncludeObject::default(), pretty: false };
+    let output = Output { form, include: IncludeObject::default(), pretty: false, now: None };
     let status = serde_json::to_value(error.status()).unwrap_or_default();
     let (parts, body) = output.respond(response.status(), &status).into_parts();
     response.headers_mut().extend(parts.headers);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::cache::{Selection, View, WatchCache};
 use crate::convert::Conversions;
+use crate::history::{HistoryConfig, Recording};
 use crate::limits::{EAGER_CACHES_MAX, EVENT_TTL_SECONDS};
 use crate::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::status::ApiError;
@@ -43,6 +44,7 @@ pub struct Registry {
     /// How often custom kinds have been told; 0 before the definitions were read.
     served: watch::Sender<u64>,
     owner: Owner,
+    history: OnceLock<Arc<Recording>>,
     shutdown: Shutdown,
 }
 
@@ -79,6 +81,7 @@ impl Registry {
             conversions: Conversions::default(),
             served: watch::Sender::new(0),
             owner: Owner::new(ROLE),
+            history: OnceLock::new(),
             shutdown,
         }))
     }
@@ -180,6 +183,17 @@ impl Registry {
             cache.close();
         }
         Ok(())
+    }
+
+    /// Turns the history on, if the settings ask for one. To be called before the first request.
+    pub(crate) fn keep_history(&self, config: &HistoryConfig) -> Option<Arc<Recording>> {
+        let recording = Recording::new(config, &self.client)?;
+        Some(self.history.get_or_init(|| recording).clone())
+    }
+
+    /// The objects' past, if it is kept.
+    pub(crate) fn history(&self) -> Option<&Recording> {
+        self.history.get().map(Arc::as_ref)
     }
 
     /// The store.

@@ -45,6 +45,8 @@ pub struct RequestInfo {
     pub query: Query,
     /// What another server is asked for, by a `proxy` subresource.
     pub proxied: Proxied,
+    /// The time that a request below `/history/at/` is about; `path` is what follows it.
+    pub at: Option<u64>,
 }
 
 /// What follows `proxy` in a target, as on the wire: it means what the other server takes it for.
@@ -65,9 +67,18 @@ pub struct Query(Vec<(String, String)>);
 #[error("invalid request path: {0}")]
 pub struct BadTarget(String);
 
+/// The time of a path below `/history/at/`, and the rest of it.
+fn split_time(path: &str) -> Result<(Option<u64>, &str), BadTarget> {
+    let Some(rest) = path.strip_prefix("/history/at/") else { return Ok((None, path)) };
+    let (time, rest) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
+    let time = crate::history::parse_time(&percent_decode_str(time).decode_utf8_lossy());
+    Ok((Some(time.map_err(BadTarget)?), rest))
+}
+
 impl RequestInfo {
     /// Parses the target of a request. `path` and `query` are as on the wire.
     pub fn parse(method: &Method, path: &str, query: Option<&str>) -> Result<Self, BadTarget> {
+        let (at, path) = split_time(path)?;
         let (path, proxied) = match proxied_from(path) {
             Some(at) => {
                 let (path, rest) = path.split_at(at);
@@ -79,6 +90,7 @@ impl RequestInfo {
         let segments = decode_segments(path)?;
         let mut info = Self {
             proxied,
+            at,
             path: format!("/{}", segments.join("/")),
             verb: method_verb(method),
             query: Query::parse(query.unwrap_or_default()),

@@ -15,6 +15,7 @@ use crate::derived::Apis;
 use crate::discovery::Discovery;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response};
 use crate::health::Health;
+use crate::history::HistoryRoutes;
 use crate::issuer::Issuer;
 use crate::logs::Logs;
 use crate::metrics::Metrics;
@@ -42,6 +43,8 @@ pub struct Router {
     pub openapi: OpenApi,
     /// Whose tokens these are.
     pub issuer: Issuer,
+    /// The past of objects.
+    pub history: HistoryRoutes,
     /// Whether the server is well.
     pub health: Health,
     /// The figures at `/metrics`.
@@ -57,6 +60,17 @@ impl std::fmt::Debug for Router {
 impl Router {
     /// Answers an admitted request. Rare routes are boxed, or every request would copy their state.
     pub async fn route(&self, request: ApiRequest) -> Response {
+        if request.info.at.is_some() && !self.has_past(&request.info) {
+            let why = "this is the cluster's past: stored objects can be read, and nothing else";
+            return exchange::error(
+                &ApiError::method_not_allowed().saying(why, "MethodNotAllowed"),
+            );
+        }
+        if HistoryRoutes::answers(&request.info) {
+            let ApiRequest { user, info, headers, .. } = request;
+            let answer = Box::pin(self.history.answer(&user, &info, &headers)).await;
+            return answer.unwrap_or_else(|error| exchange::error(&error));
+        }
         // The body is not shared between threads, so the request is taken apart before waiting.
         if self.aggregation.has(&request.info) {
             return Box::pin(self.aggregation.answer(request)).await;
@@ -80,6 +94,15 @@ impl Router {
             return self.watch_over_websocket(request).await;
         }
         self.resources.handle(request).await
+    }
+
+    /// Whether a request can be made of the past. Documents and users' rights are today's.
+    fn has_past(&self, info: &RequestInfo) -> bool {
+        let is_own_group =
+            matches!(&*info.api_group, "authorization.k8s.io" | "authentication.k8s.io");
+        let is_of_object =
+            matches!(&*info.subresource, "" | "status") && !self.aggregation.has(info);
+        is_own_group || info.is_read_only() && (!info.is_resource || is_of_object)
     }
 
     async fn watch_over_websocket(&self, mut request: ApiRequest) -> Response {

@@ -6,6 +6,7 @@
 
 mod apiserver;
 pub(crate) mod config_file;
+mod history_flags;
 pub(crate) mod ingress;
 pub(crate) mod kube;
 pub(crate) mod machine;

@@ -42,6 +42,8 @@ pub(crate) struct SecurityFlags {
     disable_admission_plugins: Vec<String>,
     #[command(flatten)]
     audit: AuditFlags,
+    #[command(flatten)]
+    history: super::history_flags::HistoryFlags,
     /// Resources to keep in other stores, as group/resource#url;url, separated by commas.
     #[arg(long, visible_alias = "store-servers-overrides", value_delimiter = ',')]
     etcd_servers_overrides: Vec<StoreOverride>,
@@ -221,6 +223,7 @@ impl SecurityFlags {
                 log_max_backups: audit.audit_log_maxbackup,
                 log_max_megabytes: audit.audit_log_maxsize,
             },
+            history: self.history.apply(&config.history),
             etcd_overrides: self.etcd_servers_overrides.clone(),
             etcd_tls: StoreTls {
                 ca_file: self.etcd_cafile.clone(),

@@ -311,6 +311,7 @@ fn apiserver_config(
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()
     });
+    config.history.directory.get_or_insert_with(|| data.join(up::HISTORY_FOLDER));
     if config.encryption_provider_config.is_none() {
         config.encryption_provider_config = encryption::find(&config.pki_dir);
     }

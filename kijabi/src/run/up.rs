@@ -28,6 +28,8 @@ use crate::run::component;
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
 /// The agent's folder in the cluster's folder.
 pub(crate) const AGENT_FOLDER: &str = "agent";
+/// The history's directory in the data directory.
+pub(crate) const HISTORY_FOLDER: &str = "history";
 /// The store's folder in the cluster's folder.
 pub(crate) const STORE_FOLDER: &str = "store";
 /// The folder of certificates and keys in the cluster's folder.
@@ -142,13 +144,15 @@ async fn start_store(args: &cli::Up, data: &Path, name: &str) -> anyhow::Result<
 }
 
 async fn start_apiserver(args: &cli::Up, data: &Path) -> anyhow::Result<ApiServer> {
-    let config = kijabi_apiserver::Config {
+    let mut config = kijabi_apiserver::Config {
         etcd_endpoints: vec![store_socket(data)],
         pki_dir: data.join(PKI_FOLDER),
         // This machine is the node.
         allow_loopback_nodes: true,
         ..args.api.config()?
     };
+    config.history.directory.get_or_insert_with(|| data.join(HISTORY_FOLDER));
+    config.history.asks_peers = false;
     Ok(ApiServer::start(config).await?)
 }
 

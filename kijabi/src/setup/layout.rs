@@ -23,7 +23,8 @@ const EVIDENCE: [&str; 6] = [
 
 /// Kijabi's entries by directory, inner ones first. `*` stands for any text. The agent's teardown
 /// removes the rest.
-const OWN: [(&str, &[&str]); 6] = [
+const OWN: [(&str, &[&str]); 7] = [
+    (up::HISTORY_FOLDER, &["db", "download", kijabi_history::IMPORT_FILE]),
     ("store", &["member", "member.new", "member.replaced", "restore.new", "LOCK"]),
     ("pki/etcd", KEYS),
     ("pki", KEYS),
@@ -43,6 +44,7 @@ const OWN: [(&str, &[&str]); 6] = [
             "backup.lock",
             "backup.last",
             "backup.snapshot",
+            "backup.history",
             "backup.upload",
             "backup.download",
             "kijabi.log",

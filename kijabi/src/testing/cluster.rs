@@ -34,6 +34,9 @@ pub(crate) struct TestCluster {
     /// Keep the store in /dev/shm instead of the temporary directory, so that no write waits for a disk.
     #[arg(long)]
     in_memory: bool,
+    /// Keep the history of objects, for `kijabi history`, `at` and `undo`.
+    #[arg(long)]
+    history: bool,
     /// Run this with KUBECONFIG set and end with its exit status. Without a command, the kubeconfig is
     /// printed as one line of JSON and the cluster runs until its parent process ends.
     #[arg(last = true)]
@@ -87,6 +90,8 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         cluster_defaults: ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
+    config.history.directory = args.history.then(|| data.join("history"));
+    config.history.asks_peers = false;
     // Without their controllers these would refuse every pod and keep every claim.
     if args.controllers != Controllers::All {
         config.admission.disable =

@@ -24,6 +24,7 @@ use crate::authz::Authorizer;
 use crate::body::RequestBody;
 use crate::exchange::{self, ApiRequest, Audited, Response, Warnings};
 use crate::flowcontrol::FlowControl;
+use crate::history::HistoryRoutes;
 use crate::impersonation;
 use crate::metrics::Metrics;
 use crate::negotiate;
@@ -164,7 +165,12 @@ impl Filters {
 
     /// Answers a request that has its turn, if its user may make it.
     async fn answer(&self, request: ApiRequest) -> Result<Response, ApiError> {
-        let allowed = self.authorizer.authorize(&request.user, &request.info).await;
+        // The history decides by the rights on each object.
+        let allowed = if HistoryRoutes::answers(&request.info) && !request.user.is_anonymous() {
+            Ok(())
+        } else {
+            self.authorizer.authorize(&request.user, &request.info).await
+        };
         if request.warnings.is_audited() {
             let decision = if allowed.is_ok() { "allow" } else { "forbid" };
             let reason = self.authorizer.reason(&request.user, &request.info);

@@ -20,6 +20,7 @@ mod list;
 mod managed;
 mod namespace;
 mod options;
+mod past;
 mod patch;
 mod review;
 mod scale;
@@ -48,10 +49,12 @@ use crate::authz::Authorizer;
 use crate::body::RequestBody;
 use crate::cache::Entry;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
+use crate::history;
 use crate::negotiate::Output;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::{ApiError, GroupResource};
+use crate::storage::on_behalf;
 use crate::usage::Usage;
 use crate::user::User;
 
@@ -122,6 +125,9 @@ impl Handlers {
     async fn serve(&self, request: ApiRequest) -> Result<Response, ApiError> {
         let (call, body) = Call::new(self.registry(), request)?;
         call.check_verb()?;
+        if let Some(at) = call.info.at.filter(|_| call.info.is_read_only()) {
+            return Box::pin(self.past(call, at)).await;
+        }
         match (call.info.subresource.as_str(), call.info.verb) {
             ("", _) if components::is_asked(&call) => self.component_statuses(&call).await,
             ("", "get") if usage::is_measured(&call) => Box::pin(self.get_usage(&call)).await,
@@ -192,9 +198,12 @@ impl Handlers {
 impl ResourceHandler for Handlers {
     fn handle(&self, request: ApiRequest) -> BoxFuture<'static, Response> {
         let handlers = self.clone();
-        Box::pin(async move {
+        let kept = self.registry().history();
+        let author =
+            kept.and_then(|_| history::author(&request.user, &request.info, &request.headers));
+        Box::pin(on_behalf(author, async move {
             handlers.serve(request).await.unwrap_or_else(|error| exchange::error(&error))
-        })
+        }))
     }
 }
 

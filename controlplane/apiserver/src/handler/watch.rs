@@ -37,15 +37,7 @@ impl Handlers {
                 negated: false,
             });
         }
-        let form = call.output.form;
-        let content_type = match form.format {
-            Format::Json => "application/json",
-            Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
-            Format::Yaml => return Err(ApiError::not_acceptable_types(STREAM_FORMATS)),
-        };
-        if matches!(form.shape, Shape::MetadataList(_)) {
-            return Err(ApiError::not_acceptable());
-        }
+        let content_type = content_type(call)?;
         let cache = self.registry().cache(&call.kind)?;
         let start = start(&cache, &options).await?;
         let watcher = cache.watch(start, options.selection.clone())?;
@@ -64,6 +56,17 @@ impl Handlers {
         let content_type = HeaderValue::from_static(content_type);
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         Ok(response)
+    }
+}
+
+/// The media type of a watch's events.
+pub(super) fn content_type(call: &Call) -> Result<&'static str, ApiError> {
+    let form = call.output.form;
+    match form.format {
+        Format::Yaml => Err(ApiError::not_acceptable_types(STREAM_FORMATS)),
+        _ if matches!(form.shape, Shape::MetadataList(_)) => Err(ApiError::not_acceptable()),
+        Format::Json => Ok("application/json"),
+        Format::Protobuf => Ok("application/vnd.kubernetes.protobuf;stream=watch"),
     }
 }
 

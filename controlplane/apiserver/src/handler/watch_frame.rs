@@ -111,6 +111,12 @@ impl EventWriter {
         shown.unwrap_or_else(|error| Cow::Owned(status(&error)))
     }
 
+    /// The event for an object that is in no cache.
+    pub(super) fn added(&mut self, object: &Value) -> Bytes {
+        let headers = std::mem::take(&mut self.headers);
+        self.whole("ADDED", &self.shaped(object, headers))
+    }
+
     /// Says how far the watch is; the one at the end of the initial events is marked.
     pub(super) fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Bytes {
         let mut metadata = Map::new();

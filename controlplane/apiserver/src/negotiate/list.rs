@@ -92,7 +92,7 @@ impl Output {
             }
             (Shape::Table(version), items) => {
                 let objects = items.objects();
-                let mut table = table::table(kind, version, true, self.include, &objects);
+                let mut table = table::table(kind, version, true, self, &objects);
                 table["metadata"] = meta.value();
                 table
             }

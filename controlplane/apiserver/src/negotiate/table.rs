@@ -45,14 +45,15 @@ pub(super) fn table<'a>(
     kind: &Kind,
     version: &str,
     headers: bool,
-    include: IncludeObject,
+    output: &super::Output,
     objects: impl IntoIterator<Item = &'a Value>,
 ) -> Value {
-    let now = now();
+    let now = output.now.unwrap_or_else(clock::wall_ms);
+    let now = Timestamp::from_millisecond(now as i64).unwrap_or(Timestamp::UNIX_EPOCH);
     let rows: Vec<Value> = objects
         .into_iter()
         .map(|object| {
-            let beside = match include {
+            let beside = match output.include {
                 IncludeObject::None => Value::Null,
                 IncludeObject::Metadata => partial_metadata(object, version),
                 IncludeObject::Object => object.clone(),
@@ -97,9 +98,4 @@ pub fn partial_metadata(object: &Value, version: &str) -> Value {
         "apiVersion": format!("meta.k8s.io/{version}"),
         "metadata": object["metadata"],
     })
-}
-
-/// The wall clock, for ages.
-fn now() -> Timestamp {
-    Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or(Timestamp::UNIX_EPOCH)
 }

@@ -87,6 +87,12 @@ impl Destination {
         self
     }
 
+    /// The same with a client certificate.
+    pub(crate) fn presenting(mut self, identity: KeyCert) -> Self {
+        self.trust.identity = Some(identity);
+        self
+    }
+
     /// The server behind an APIService, which knows this one by `identity`.
     pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, String> {
         let bundle = spec["caBundle"].as_str().unwrap_or_default();

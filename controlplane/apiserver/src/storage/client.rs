@@ -22,7 +22,9 @@ use tonic::{Code, Status};
 
 use super::key::{ROOT, is_of};
 use super::members::{Members, StoreOverride, StoreTls};
-use super::{Encryption, Key, KeyRange, Record, Revision, StoreError, encryption};
+use super::{
+    AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError, author, encryption,
+};
 use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(25), max: Duration::from_millis(200) };
@@ -151,6 +153,28 @@ impl Client {
         Record { key, value, revision: Revision(kv.mod_revision), lease: kv.lease, is_stale }
     }
 
+    /// `value` as the store would have it at `key`.
+    pub(crate) fn seal(&self, key: &[u8], value: Vec<u8>) -> Result<Vec<u8>, StoreError> {
+        match &self.encryption {
+            Some(encryption) => encryption.seal(key, value),
+            None => Ok(value),
+        }
+    }
+
+    /// The reverse, for a value that is kept elsewhere; `None` if no provider can read it.
+    pub(crate) async fn open(
+        &self,
+        key: impl FnOnce() -> Bytes,
+        value: Vec<u8>,
+    ) -> Option<Vec<u8>> {
+        if !value.starts_with(encryption::PREFIX) {
+            return Some(value);
+        }
+        let (key, value) = (key(), Bytes::from(value));
+        self.learn(vec![(key.clone(), value.clone())]).await.ok()?;
+        Some(self.encryption.as_ref()?.open(&key, &value)?.value.into())
+    }
+
     /// Finds out what is needed to read what is encrypted.
     pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         match &self.encryption {
@@ -238,10 +262,7 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
-        let value = match &self.encryption {
-            Some(encryption) => encryption.seal(&key.bytes(), value)?,
-            None => value,
-        };
+        let value = self.seal(&key.bytes(), value)?;
         let put = PutRequest {
             key: self.outer(key.bytes()),
             value: value.into(),
@@ -311,9 +332,19 @@ impl Client {
             limit: 1,
             ..range()
         });
+        let is_main = std::ptr::eq(self.members_for(&key.bytes()), &raw const *self.members);
+        let note = author::note().filter(|_| is_main).map(|note| {
+            let key = self.outer(Bytes::from_static(AUTHOR_KEY.as_bytes()));
+            request_op::Request::RequestPut(PutRequest {
+                key,
+                value: note.into(),
+                ..Default::default()
+            })
+        });
+        let writes = std::iter::once(write).chain(note);
         let request = TxnRequest {
             compare: vec![compare],
-            success: vec![RequestOp { request: Some(write) }],
+            success: writes.map(|write| RequestOp { request: Some(write) }).collect(),
             failure: vec![RequestOp { request: Some(read) }],
         };
         let mut retries = RETRY.retries();

@@ -34,7 +34,7 @@ impl Key {
     }
 
     /// A key of the store's own choosing, such as the compactor's.
-    pub(super) fn plain(text: &'static str) -> Self {
+    pub(crate) fn plain(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }
 
@@ -72,6 +72,12 @@ impl KeyRange {
         end.pop();
         end.push(b'/' + 1);
         Ok(Self { start: text.into(), end: end.into(), probe })
+    }
+
+    /// Everything that API servers keep in the store.
+    pub(crate) fn all() -> Self {
+        let start = Bytes::from_static(ROOT.as_bytes());
+        Self { end: [ROOT.as_bytes(), b"\xff"].concat().into(), probe: start.clone(), start }
     }
 
     /// The first key of the range.

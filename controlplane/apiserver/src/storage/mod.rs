@@ -4,6 +4,7 @@
 //! not know: what an object means; a value is bytes with a revision. A newcomer's trap: a write
 //! whose answer got lost may have happened, so no write here is ever sent twice.
 
+mod author;
 mod client;
 mod compactor;
 mod encoded;
@@ -18,10 +19,12 @@ mod record;
 mod tests;
 mod watch;
 
+pub(crate) use author::{AUTHOR_KEY, on_behalf};
 pub use client::{Cas, Client, Page};
 pub use compactor::{history, run_compactor};
 pub use encoded::{EncodedObject, ManagedFields};
 pub use encryption::Encryption;
+pub(crate) use encryption::split_key;
 pub use error::StoreError;
 pub use key::{Key, KeyRange};
 pub use lease::LeasePool;

@@ -17,10 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::setup::settings::Cluster;
 
-/// The form of the file.
-const VERSION: u32 = 1;
+/// The form of the file. One without a history has version 1, which earlier builds read.
+const VERSION: u32 = 2;
 const DESCRIPTION: &str = "cluster.yaml";
 const SNAPSHOT: &str = "store.snapshot";
+const HISTORY: &str = "history.dump";
 const SUMS: &str = "SHA256SUMS";
 /// Everything but the snapshot is far smaller.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -56,7 +57,7 @@ pub(crate) struct Contents {
 impl Description {
     pub(super) fn new(node_name: &str, cluster: Cluster, cert_extra_sans: Vec<String>) -> Self {
         Self {
-            version: VERSION,
+            version: 1,
             kijabi: env!("CARGO_PKG_VERSION").into(),
             time: kijabi_client::time::now().to_string(),
             node_name: node_name.into(),
@@ -88,6 +89,11 @@ impl Description {
     }
 }
 
+/// Where the history's dump is, or goes, for the snapshot at this path.
+pub(super) fn history_beside(snapshot: &Path) -> PathBuf {
+    snapshot.with_extension("history")
+}
+
 /// Writes the backup `to`, which appears whole or not at all and is its owner's only.
 pub(super) fn write(to: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Result<()> {
     let mut part = to.as_os_str().to_owned();
@@ -110,13 +116,19 @@ fn write_part(part: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Resu
     let file = File::options().write(true).create_new(true).mode(0o600).open(part)?;
     let mut archive = tar::Builder::new(io::BufWriter::with_capacity(BUFFER_BYTES, file));
     let mut sums = String::new();
-    let description = serde_saphyr::to_string(&contents.description)?;
+    let history = File::open(history_beside(snapshot)).ok();
+    let version = contents.description.version.max(if history.is_some() { VERSION } else { 1 });
+    let description = Description { version, ..contents.description.clone() };
+    let description = serde_saphyr::to_string(&description)?;
     add(&mut archive, &mut sums, DESCRIPTION, description.len() as u64, description.as_bytes())?;
     for (name, bytes) in &contents.files {
         add(&mut archive, &mut sums, name, bytes.len() as u64, bytes.as_slice())?;
     }
     let snapshot = File::open(snapshot).context("the store's snapshot")?;
     add(&mut archive, &mut sums, SNAPSHOT, snapshot.metadata()?.len(), snapshot)?;
+    if let Some(history) = history {
+        add(&mut archive, &mut sums, HISTORY, history.metadata()?.len(), history)?;
+    }
     let all = std::mem::take(&mut sums);
     add(&mut archive, &mut sums, SUMS, all.len() as u64, all.as_bytes())?;
     let file = archive.into_inner()?.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -186,11 +198,13 @@ fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
         let mut entry = entry.with_context(|| cut_short(path))?;
         let (name, bytes) = (name_of(&entry), entry.size());
         let mut from = Summed::new(&mut entry);
-        if let Some(snapshot) = snapshot.filter(|_| name == SNAPSHOT) {
-            let made = File::options().write(true).create_new(true).mode(0o600).open(snapshot);
-            let mut to = made.with_context(|| format!("cannot create {}", snapshot.display()))?;
-            io::copy(&mut from, &mut to).context("the store's snapshot cannot be unpacked")?;
-        } else if name == SNAPSHOT {
+        let is_large = name == SNAPSHOT || name == HISTORY;
+        if let Some(snapshot) = snapshot.filter(|_| is_large) {
+            let file = if name == HISTORY { history_beside(snapshot) } else { snapshot.to_owned() };
+            let made = File::options().write(true).create_new(true).mode(0o600).open(&file);
+            let mut to = made.with_context(|| format!("cannot create {}", file.display()))?;
+            io::copy(&mut from, &mut to).with_context(|| format!("cannot unpack {name}"))?;
+        } else if is_large {
             io::copy(&mut from, &mut io::sink()).with_context(|| cut_short(path))?;
         } else {
             ensure!(bytes <= TEXT_BYTES_MAX, "{name} in {} is too large", path.display());
@@ -320,9 +334,9 @@ mod tests {
         std::fs::write(&db, [0; 2_048]).unwrap();
         assert!(describe(&db).unwrap_err().to_string().contains("kijabi backup restore"));
         let mut newer = contents();
-        newer.description.version = 2;
+        newer.description.version = 3;
         write(&file, &newer, &db).unwrap();
         let error = format!("{:#}", describe(&file).unwrap_err());
-        assert!(error.contains("reads up to version 1: use a newer one"), "{error}");
+        assert!(error.contains("reads up to version 2: use a newer one"), "{error}");
     }
 }

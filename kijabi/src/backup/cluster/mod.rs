@@ -6,6 +6,7 @@
 
 mod archive;
 mod bucket;
+mod history;
 mod last;
 mod location;
 mod schedule;
@@ -42,6 +43,7 @@ pub(crate) use schedule::{Keeper, every};
 pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 
 const CONNECT_SECONDS: u64 = 10;
+const SNAPSHOT: &str = "backup.snapshot";
 /// What is on its way to or from a bucket.
 const UPLOAD: &str = "backup.upload";
 const DOWNLOAD: &str = "backup.download";
@@ -75,6 +77,8 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     let plane = plane.context("run this on a control plane machine")?;
     let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
     variables.extend(given.clone());
+    // First, so that it has nothing that the snapshot lacks.
+    let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let (snapshot, status) = save_store(data).await?;
     let names = plane.cert_extra_sans.clone();
     let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
@@ -112,7 +116,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     // others would save an old state.
     let members = async { StoreClient::connect(&access).await?.list().await };
     members.await.context("this machine's store is not up to date; see `kijabi status`")?;
-    let snapshot = data.join("backup.snapshot");
+    let snapshot = data.join(SNAPSHOT);
     let endpoint = Endpoint {
         url: up::store_socket(data),
         cacert: None,
@@ -173,7 +177,7 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
 /// [`put_in_place`] finishes it, once the settings are kept.
 pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let pki = data.join(up::PKI_FOLDER);
-    staged(data, |staging| sealed::write_files(&pki, &restore_in(staging, from, settings)?))
+    staged(data, |staging| sealed::write_files(&pki, &restore_in(staging, from, data, settings)?))
 }
 
 /// Verifies that a backup is whole and of this machine's cluster, and returns when it was made.
@@ -191,7 +195,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
 pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let pki = data.join(up::PKI_FOLDER);
     staging::beside(data, |staging| {
-        let mut files = restore_in(staging, from, settings)?;
+        let mut files = restore_in(staging, from, data, settings)?;
         for (name, text) in &mut files {
             // It may be newer, such as an encryption configuration with one more key.
             if let Some(found) = std::fs::read(pki.join(name)).ok().filter(|it| !it.is_empty()) {
@@ -218,6 +222,7 @@ pub(crate) async fn copy_store(data: &Path, settings: &Settings) -> anyhow::Resu
 fn restore_in(
     staging: &Path,
     from: &Path,
+    data: &Path,
     settings: &Settings,
 ) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let snapshot = staging.join("snapshot");
@@ -226,6 +231,7 @@ fn restore_in(
     // The old cluster may have gone on after the backup.
     let made = make_store(staging, &import.open()?, settings, true)?;
     std::fs::remove_file(&snapshot).context("the unpacked snapshot cannot be removed")?;
+    history::restore(&snapshot, data)?;
     let files = contents.files.into_iter();
     let files = files.filter_map(|(name, bytes)| Some((name.strip_prefix("pki/")?.into(), bytes)));
     let Description { node_name, time, .. } = contents.description;

@@ -76,14 +76,22 @@ static PLACES: LazyLock<HashMap<&'static str, (&'static str, &'static str)>> =
         stored.map(|kind| (kind.storage_prefix, (kind.group, kind.plural))).collect()
     });
 
-/// Group and plural of the object at `key`, if there is an object.
-fn resource_of(key: &str) -> Option<(&str, &str)> {
+/// The storage prefix of the object at `key`, and what follows it, if there is an object.
+pub(crate) fn split_key(key: &str) -> Option<(&str, &str)> {
     let rest = key.strip_prefix(ROOT)?;
     let (first, after) = rest.split_once('/')?;
-    let second = after.split('/').next().unwrap_or_default();
+    let (second, place) = after.split_once('/').unwrap_or((after, ""));
     let both = &rest[..first.len() + 1 + second.len()];
-    let own = PLACES.get(both).or_else(|| PLACES.get(first)).copied();
-    own.or_else(|| first.contains('.').then_some((first, second)))
+    if !PLACES.contains_key(both) && PLACES.contains_key(first) {
+        return Some((first, after));
+    }
+    (PLACES.contains_key(both) || first.contains('.')).then_some((both, place))
+}
+
+/// Group and plural of the object at `key`, if there is an object.
+fn resource_of(key: &str) -> Option<(&str, &str)> {
+    let (prefix, _) = split_key(key)?;
+    PLACES.get(prefix).copied().or_else(|| prefix.split_once('/'))
 }
 
 impl Encryption {

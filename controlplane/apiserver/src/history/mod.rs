@@ -1,0 +1,193 @@
+//! The history of objects: each API server records the store's changes in a database of its own.
+//!
+//! `recorder` follows the store, `relist` and `peers` close what it missed, `routes` and the handlers'
+//! `past` read. No write of the cluster ever waits for any of this. See docs/design/history.md.
+
+mod content;
+mod peers;
+mod recorder;
+mod relist;
+mod routes;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, header};
+use kijabi_common::{clock, tasks};
+use kijabi_history::{Author, History, Summary};
+use tokio::sync::watch;
+
+use crate::limits::{HISTORY_CLIENT_BYTES_MAX, HISTORY_CLOCK_SKEW_MS, HISTORY_WAIT_MAX};
+use crate::request::RequestInfo;
+use crate::status::ApiError;
+use crate::storage::{AUTHOR_KEY, Client, Key};
+use crate::user::User;
+
+pub(crate) use content::{key_of, refuse_if_not_kept};
+pub(crate) use peers::Peers;
+pub(crate) use recorder::Recorder;
+pub use routes::HistoryRoutes;
+
+/// Where the history is kept, and how much of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryConfig {
+    /// Its directory; there is no history without one, or if a limit below is zero.
+    pub directory: Option<PathBuf>,
+    /// How long a change is kept.
+    pub retention: Duration,
+    /// How many bytes of changes are kept.
+    pub budget_bytes: u64,
+    /// Whether the other API servers are asked for what this one has missed.
+    pub asks_peers: bool,
+}
+
+impl Default for HistoryConfig {
+    fn default() -> Self {
+        let retention = Duration::from_secs(30 * 24 * 3_600);
+        Self { directory: None, retention, budget_bytes: 512 << 20, asks_peers: true }
+    }
+}
+
+/// How far the recorder is.
+#[derive(Debug, Default)]
+struct Progress {
+    history: Option<Arc<History>>,
+    /// The store's revision up to which it has recorded; 0 while the history is being replaced.
+    revision: i64,
+    /// Why it does not record.
+    stopped: Option<String>,
+}
+
+/// This server's history, for those who read it.
+#[derive(Debug)]
+pub(crate) struct Recording {
+    directory: PathBuf,
+    config: HistoryConfig,
+    client: Client,
+    progress: watch::Sender<Progress>,
+}
+
+/// The history as one request reads it.
+#[derive(Clone, Debug)]
+pub(crate) struct Reading {
+    history: Arc<History>,
+    /// While nothing is recorded, its last gap reaches to `now`.
+    summary: Summary,
+    now: u64,
+    stopped: Option<String>,
+}
+
+impl Recording {
+    /// `None` if the history is turned off.
+    pub(crate) fn new(config: &HistoryConfig, client: &Client) -> Option<Arc<Self>> {
+        let is_on = !config.retention.is_zero() && config.budget_bytes > 0;
+        Some(Arc::new(Self {
+            directory: config.directory.clone().filter(|_| is_on)?,
+            config: config.clone(),
+            client: client.clone(),
+            progress: watch::Sender::default(),
+        }))
+    }
+
+    /// The history, once it has every write that was acknowledged before now.
+    pub(crate) async fn read(&self) -> Result<Reading, ApiError> {
+        let (note, _) = self.client.get(&Key::plain(AUTHOR_KEY)).await?;
+        let written = note.map_or(1, |note| note.revision.0);
+        let mut progress = self.progress.subscribe();
+        let wait = progress.wait_for(|now| now.revision >= written || now.stopped.is_some());
+        let found = tokio::time::timeout(HISTORY_WAIT_MAX, wait).await.ok().and_then(Result::ok);
+        let (history, stopped) = found.map(|it| (it.history.clone(), it.stopped.clone())).unzip();
+        let (stopped, now) = (stopped.flatten(), clock::wall_ms());
+        let filled = history.flatten().and_then(|it| Some((it.summary(now)?, it)));
+        let Some((mut summary, history)) = filled else {
+            let why = stopped.as_deref().unwrap_or("it is catching up with the store");
+            return Err(ApiError::service_unavailable(format!(
+                "the history cannot be read: {why}"
+            )));
+        };
+        if stopped.is_some() {
+            summary.gaps.push(kijabi_history::Gap { from: summary.time, to: now });
+        }
+        Ok(Reading { history, summary, now, stopped })
+    }
+}
+
+impl Reading {
+    /// Runs `work` where it may wait for the disk.
+    pub(crate) async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&History) -> Result<T, kijabi_history::Error> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let history = self.history.clone();
+        let done = tasks::blocking(move || work(&history)).await;
+        done.map_err(ApiError::internal)?.map_err(ApiError::internal)
+    }
+
+    /// When the history of a namespace begins.
+    pub(crate) fn begins(&self, namespace: &str) -> u64 {
+        self.summary.begins.max(self.history.begins_in(namespace))
+    }
+
+    /// An error if `time` lies outside the history, and otherwise a warning if it lies in a gap.
+    pub(crate) fn check(
+        &self,
+        time: u64,
+        namespace: Option<&str>,
+    ) -> Result<Option<String>, ApiError> {
+        let begins = namespace.map_or(self.summary.begins, |namespace| self.begins(namespace));
+        if !(begins..=self.now + HISTORY_CLOCK_SKEW_MS).contains(&time) {
+            let (time, begins, now) = (text(time), text(begins), text(self.now));
+            let why =
+                format!("{time} is outside the history, which reaches from {begins} to {now}");
+            return Err(ApiError::bad_request(why));
+        }
+        let is_open = |to| self.stopped.is_some() && to == self.now;
+        let gap = self
+            .summary
+            .gaps
+            .iter()
+            .find(|gap| gap.from < time && (time < gap.to || is_open(gap.to)));
+        Ok(gap.map(|gap| {
+            let (from, to) = (text(gap.from), text(gap.to));
+            format!("the history has a gap from {from} to {to}: this is the state at its start")
+        }))
+    }
+}
+
+/// The answer of a server without a history.
+pub(crate) fn turned_off() -> ApiError {
+    ApiError::unknown_resource().saying("the history is turned off on this API server", "NotFound")
+}
+
+/// Who asks for this request's writes, unless it makes none that are kept.
+pub(crate) fn author(user: &User, info: &RequestInfo, headers: &HeaderMap) -> Option<Author> {
+    if info.is_read_only()
+        || (&*info.api_group, &*info.resource) == ("coordination.k8s.io", "leases")
+    {
+        return None;
+    }
+    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+    // Such a header is ASCII, so any length ends at a character.
+    let program = agent.unwrap_or_default().split(' ').next().unwrap_or_default();
+    Some(Author {
+        time: 0,
+        user: user.name.clone(),
+        client: program[..program.len().min(HISTORY_CLIENT_BYTES_MAX)].to_owned(),
+        verb: info.verb.to_owned(),
+        subresource: info.subresource.clone(),
+    })
+}
+
+/// A time as the history's answers have it.
+fn text(time: u64) -> String {
+    let time = jiff::Timestamp::from_millisecond(time as i64).unwrap_or(jiff::Timestamp::MAX);
+    format!("{time:.3}")
+}
+
+/// A time of a request. One before 1970 is before any history, too.
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
+    let time = text.parse::<jiff::Timestamp>();
+    let time = time.map_err(|_| format!("{text:?} is not a time like 2026-01-31T12:00:00Z"))?;
+    Ok(time.as_millisecond().max(0) as u64)
+}

@@ -1,0 +1,112 @@
+//! Copies the history of another API server: for a new one, or one that was away for too long.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+use http_body_util::BodyExt as _;
+use kijabi_common::{clock, tasks};
+use kijabi_history::{History, IMPORT_FILE};
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::timeout;
+
+use super::recorder::Failure;
+use super::routes::DUMP_PATH;
+use crate::body;
+use crate::limits::HISTORY_PEER_SILENCE_MAX;
+use crate::objects::{ObjectAt, Objects as _};
+use crate::outbound::Destination;
+use crate::pki::Pki;
+use crate::registry::Registry;
+use crate::user::MASTERS;
+
+/// How much later than ours a peer's history may begin, in milliseconds: both expire by their own clocks.
+const LATER_MAX: u64 = 60_000;
+
+/// The way to the other API servers, which take this one's administrator.
+#[derive(Clone, Debug)]
+pub(crate) struct Peers {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) pki: Arc<Pki>,
+    pub(crate) own: IpAddr,
+}
+
+impl Peers {
+    /// Replaces `history` with that of the first peer that has all of it and more; whether one had.
+    pub(super) async fn copy(
+        &self,
+        history: &Arc<History>,
+        directory: &Path,
+    ) -> Result<bool, Failure> {
+        let (part, whole) = (directory.join("download"), directory.join(IMPORT_FILE));
+        for peer in self.addresses().await {
+            let imported = match self.download(peer, &part).await {
+                Ok(()) => {
+                    let (history, part, whole) = (history.clone(), part.clone(), whole.clone());
+                    tasks::blocking(move || take(&history, &part, &whole)).await??
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            let _ = tokio::fs::remove_file(&part).await;
+            match imported {
+                Ok(()) => {
+                    tracing::info!(%peer, "copied the history of another API server");
+                    return Ok(true);
+                }
+                Err(why) => {
+                    tracing::info!(%peer, %why, "cannot copy the history of another API server")
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    async fn addresses(&self) -> Vec<SocketAddr> {
+        let at =
+            ObjectAt { group: "", plural: "endpoints", namespace: "default", name: "kubernetes" };
+        let Ok(Some(endpoints)) = self.registry.get_live(at).await else { return Vec::new() };
+        let subset = &endpoints["subsets"][0];
+        let port = subset["ports"][0]["port"].as_u64().unwrap_or_default() as u16;
+        let all = subset["addresses"].as_array().into_iter().flatten();
+        let all = all.filter_map(|address| address["ip"].as_str()?.parse::<IpAddr>().ok());
+        all.filter(|ip| *ip != self.own).map(|ip| SocketAddr::new(ip, port)).collect()
+    }
+
+    async fn download(&self, peer: SocketAddr, to: &Path) -> Result<(), body::BoxError> {
+        let identity = self.pki.client("kubernetes-admin", Some(MASTERS))?;
+        let server = Destination::of_url(&format!("https://{peer}/"), self.pki.ca_pem())?;
+        let server = server.presenting(identity);
+        let request = http::Request::get(DUMP_PATH).body(body::full(""))?;
+        let asking = server.forward(&*self.registry, request);
+        let response = timeout(HISTORY_PEER_SILENCE_MAX, asking).await??;
+        if !response.status().is_success() {
+            return Err(response.status().to_string().into());
+        }
+        let (mut from, mut file) = (response.into_body(), tokio::fs::File::create(to).await?);
+        while let Some(frame) = timeout(HISTORY_PEER_SILENCE_MAX, from.frame()).await? {
+            file.write_all(&frame?.into_data().unwrap_or_default()).await?;
+        }
+        file.flush().await?;
+        Ok(file.sync_all().await?)
+    }
+}
+
+/// Imports a download; the inner error is why it is of no use.
+fn take(
+    history: &History,
+    part: &Path,
+    whole: &Path,
+) -> Result<Result<(), String>, kijabi_history::Error> {
+    let theirs = match kijabi_history::inspect(part) {
+        Ok(theirs) => theirs,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    if history
+        .summary(clock::wall_ms())
+        .is_some_and(|own| theirs.begins > own.time.min(own.begins + LATER_MAX))
+    {
+        return Ok(Err("it begins later than this one".into()));
+    }
+    std::fs::rename(part, whole)?;
+    history.import().map(Ok)
+}

@@ -1,0 +1,267 @@
+//! Follows every change of the store and records it. A failure stops the history alone, until it passes.
+
+use std::path::Path;
+use std::pin::pin;
+use std::sync::{Arc, LazyLock};
+
+use futures::StreamExt as _;
+use kijabi_common::clock;
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_history::{Author, Batch, Change, History, ObjectId, Position, Settings};
+use prometheus::{IntGauge, register_int_gauge};
+use prost::Message as _;
+
+use super::content::{AsStored, id_of, kept};
+use super::{Peers, Progress, Recording, relist};
+use crate::limits::{
+    EVENT_TTL_SECONDS, HISTORY_BATCH_BYTES, HISTORY_CLOCK_SKEW_MS, HISTORY_FREE_BYTES_MIN,
+    HISTORY_LINGER, HISTORY_RETRY_PERIOD, HISTORY_UPKEEP_MS,
+};
+use crate::storage::{AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError};
+
+/// What the keys begin with whose values name an object whose past is erased.
+pub(super) const ERASED: &str = "kijabi-history/erased";
+
+static RECORDING: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    register_int_gauge!("kijabi_history_recording", "1 while changes of objects are recorded.").ok()
+});
+static BYTES: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    register_int_gauge!("kijabi_history_bytes", "Bytes of the history's budget in use.").ok()
+});
+
+/// Why recording has stopped.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    History(#[from] kijabi_history::Error),
+    #[error("only {0} MiB are free on its disk")]
+    DiskFull(u64),
+    #[error(transparent)]
+    Panic(#[from] tokio::task::JoinError),
+}
+
+/// The one writer of a server's history.
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    recording: Arc<Recording>,
+    peers: Peers,
+}
+
+impl Drop for Recorder {
+    /// Closes the database, so that the next server of this process can open it.
+    fn drop(&mut self) {
+        self.recording.progress.send_replace(Progress::default());
+    }
+}
+
+impl Recorder {
+    pub(crate) fn new(recording: Arc<Recording>, peers: Peers) -> Self {
+        Self { recording, peers }
+    }
+
+    /// Records until `shutdown`.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        let retrying = async {
+            loop {
+                let Err(failure) = self.record().await;
+                self.report(&failure);
+                tokio::time::sleep(HISTORY_RETRY_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            () = shutdown.wait() => {}
+            () = retrying => {}
+        }
+    }
+
+    fn report(&self, failure: &Failure) {
+        // The store's troubles are logged where they stop the cluster, and lose nothing here.
+        if matches!(failure, Failure::Store(_)) {
+            return tracing::debug!(%failure, "the history waits for the store");
+        }
+        RECORDING.iter().for_each(|gauge| gauge.set(0));
+        self.recording.progress.send_modify(|progress| {
+            if progress.stopped.replace(failure.to_string()).is_none() {
+                let directory = self.recording.directory.display();
+                tracing::error!(%failure, %directory, "the history has stopped; the cluster goes on");
+            }
+            if !matches!(failure, Failure::DiskFull(_)) {
+                progress.history = None;
+            }
+        });
+    }
+
+    async fn record(&self) -> Result<std::convert::Infallible, Failure> {
+        let Recording { client, progress, directory, .. } = &*self.recording;
+        let history = self.open().await?;
+        check_space(directory)?;
+        let recorded = || history.summary(clock::wall_ms()).map(|summary| summary.revision);
+        let mut has_asked = !self.recording.config.asks_peers;
+        loop {
+            let current = client.current_revision(&KeyRange::all()).await?;
+            // A store that is behind the history has been replaced by an older one.
+            if let Some(from) = recorded().filter(|from| *from <= current.0) {
+                match self.follow(&history, from).await {
+                    Err(Failure::Store(StoreError::Compacted)) => {}
+                    ended => return ended,
+                }
+            }
+            progress.send_modify(|progress| progress.revision = 0);
+            if std::mem::replace(&mut has_asked, true)
+                || !self.peers.copy(&history, directory).await?
+            {
+                relist::run(client, &history).await?;
+            }
+        }
+    }
+
+    async fn open(&self) -> Result<Arc<History>, Failure> {
+        let Recording { client, progress, directory, config } = &*self.recording;
+        let open = progress.borrow().history.clone();
+        if let Some(history) = open {
+            return Ok(history);
+        }
+        let content =
+            AsStored { client: client.clone(), runtime: tokio::runtime::Handle::current() };
+        let retention = u64::try_from(config.retention.as_millis()).unwrap_or(u64::MAX);
+        let (settings, directory) =
+            (Settings { retention, budget: config.budget_bytes }, directory.clone());
+        let opening = tasks::blocking(move || {
+            let history = History::open(&directory, settings, Box::new(content))?;
+            history.import().map(|()| Arc::new(history))
+        });
+        let history = opening.await??;
+        progress.send_modify(|progress| progress.history = Some(history.clone()));
+        Ok(history)
+    }
+
+    async fn follow(
+        &self,
+        history: &Arc<History>,
+        from: i64,
+    ) -> Result<std::convert::Infallible, Failure> {
+        let feed = Feed::open(&self.recording.client, &KeyRange::all(), Revision(from)).await?;
+        feed.request_progress();
+        self.advance(from);
+        // As a stream, so that a wait that is given up loses nothing.
+        let next = |mut feed: Feed| async { Some((feed.next().await, feed)) };
+        let mut feed = pin!(futures::stream::unfold(feed, next));
+        let mut upkeep_due = 0;
+        loop {
+            let mut all = FeedItem::default();
+            let (mut bytes, mut item) = (0, feed.next().await);
+            let deadline = clock::now() + HISTORY_LINGER;
+            while let Some(FeedItem { mut changes, revision }) = item.transpose()? {
+                changes.retain(|change| {
+                    !change.key.starts_with(b"/registry/leases/")
+                        && !change.key.starts_with(b"/registry/masterleases/")
+                });
+                bytes += changes
+                    .iter()
+                    .flat_map(|change| &change.now)
+                    .map(|now| now.value.len())
+                    .sum::<usize>();
+                all.changes.append(&mut changes);
+                all.revision = all.revision.max(revision);
+                if bytes >= HISTORY_BATCH_BYTES || all.changes.is_empty() {
+                    break;
+                }
+                item = tokio::time::timeout_at(deadline, feed.next()).await.ok().flatten();
+            }
+            let (now, revision) = (clock::wall_ms(), all.revision.0.max(from));
+            let is_upkeep = now >= upkeep_due;
+            if is_upkeep {
+                upkeep_due = now + HISTORY_UPKEEP_MS;
+            }
+            // An idle cluster renews Leases all the time: that alone writes nothing.
+            if is_upkeep || !all.changes.is_empty() {
+                check_space(&self.recording.directory)?;
+                let (history, end) = (history.clone(), Position { time: now, revision });
+                tasks::blocking(move || write(&history, &all.changes, end, is_upkeep)).await??;
+            }
+            self.advance(revision);
+        }
+    }
+
+    fn advance(&self, revision: i64) {
+        RECORDING.iter().for_each(|gauge| gauge.set(1));
+        self.recording.progress.send_modify(|progress| {
+            progress.revision = revision;
+            if progress.stopped.take().is_some() {
+                tracing::info!("the history records again");
+            }
+        });
+    }
+}
+
+fn write(
+    history: &History,
+    changes: &[KeyEvent],
+    end: Position,
+    is_upkeep: bool,
+) -> Result<(), kijabi_history::Error> {
+    let mut batch = history.batch();
+    for together in changes.chunk_by(|one, other| one.revision == other.revision) {
+        let note = together.iter().find(|change| change.key == AUTHOR_KEY);
+        let author = note.and_then(|note| Author::decode(&note.now.as_ref()?.value[..]).ok());
+        // A clock that is far ahead must not take the namespace's time with it.
+        let latest = end.time + HISTORY_CLOCK_SKEW_MS;
+        let time = author.as_ref().map_or(end.time, |author| author.time.min(latest));
+        for change in together {
+            let at = Position { time, revision: change.revision.0 };
+            record(&mut batch, change, at, author.as_ref())?;
+        }
+    }
+    batch.advance(end, end.time, None);
+    batch.commit()?;
+    if is_upkeep {
+        history.expire(end.time)?;
+    }
+    history.trim()?;
+    let bytes = history.summary(end.time).map_or(0, |summary| summary.bytes);
+    BYTES.iter().for_each(|gauge| gauge.set(bytes as i64));
+    Ok(())
+}
+
+fn record(
+    batch: &mut Batch<'_>,
+    KeyEvent { key, now, .. }: &KeyEvent,
+    mut at: Position,
+    author: Option<&Author>,
+) -> Result<(), kijabi_history::Error> {
+    let value = now.as_ref().map(|now| &now.value[..]);
+    if let Some(id) = value.and_then(|value| erased(key, value)) {
+        return batch.erase(&Change { id, at, author, ..Change::default() });
+    }
+    let Some(id) = id_of(key) else { return Ok(()) };
+    // The store gives no time for an expiry; this one is the same at every server.
+    if id.resource == "events"
+        && value.is_none()
+        && author.is_none()
+        && let Some(written) = batch.latest(&id)?
+    {
+        at.time = at.time.min(written.time + EVENT_TTL_SECONDS as u64 * 1_000);
+    }
+    let object = value.map(|value| kept(&id, value));
+    batch.record(&Change { id, at, author, object, missing_since: 0 })
+}
+
+/// The object whose past is erased, if the key says so.
+pub(super) fn erased(key: &[u8], value: &[u8]) -> Option<ObjectId> {
+    key.strip_prefix(b"/registry/")?.strip_prefix(ERASED.as_bytes())?;
+    id_of(value)
+}
+
+/// The history leaves the rest of a disk to the store.
+fn check_space(directory: &Path) -> Result<(), Failure> {
+    let disk =
+        rustix::fs::statvfs(directory).map_err(|errno| kijabi_history::Error::Io(errno.into()))?;
+    let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+    if free < HISTORY_FREE_BYTES_MIN.min(size / 4) {
+        Err(Failure::DiskFull(free >> 20))
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,349 @@
+//! The paths below `/history`: its extent, lists of changes, erasure, and the whole of it for a peer.
+//!
+//! Any authenticated user reaches these. What is shown of an object is decided here, by the rights on
+//! that object.
+
+use std::collections::HashMap;
+use std::io::Write;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use kijabi_common::tasks;
+use kijabi_history::{Found, Gap, ObjectId, Operation, Position, Query, State};
+use kijabi_meta::catalogue::Catalogue;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::recorder::ERASED;
+use super::{Reading, Recording, key_of, parse_time, text, turned_off};
+use crate::authz::Authorizer;
+use crate::body;
+use crate::exchange::{self, Response};
+use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
+use crate::registry::Registry;
+use crate::request::RequestInfo;
+use crate::status::ApiError;
+use crate::storage::{Cas, Key, Revision, decode, on_behalf};
+use crate::user::User;
+
+pub(super) const DUMP_PATH: &str = "/history/dump";
+const CHANGES_PATH: &str = "/history/changes";
+/// The group of the rights that the history has of its own.
+const GROUP: &str = "history.kijabi.io";
+
+/// Answers below `/history`.
+#[derive(Clone, Debug)]
+pub struct HistoryRoutes {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) authorizer: Authorizer,
+}
+
+impl HistoryRoutes {
+    /// Whether a request is for one of these paths.
+    pub(crate) fn answers(info: &RequestInfo) -> bool {
+        matches!(info.path.as_str(), "/history" | CHANGES_PATH | DUMP_PATH)
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        user: &User,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+    ) -> Result<Response, ApiError> {
+        let recording = self.registry.history().ok_or_else(turned_off)?;
+        let answer = match (info.verb, info.path.as_str()) {
+            ("get", DUMP_PATH) => return self.dump(recording, user).await,
+            ("get", CHANGES_PATH) => self.changes(recording, user, info).await?,
+            ("get", _) => extent(recording, &recording.read().await?),
+            ("delete", CHANGES_PATH) if info.at.is_none() => {
+                let erasing = self.erase(recording, user, info);
+                on_behalf(super::author(user, info, headers), erasing).await?
+            }
+            _ => return Err(ApiError::method_not_allowed()),
+        };
+        Ok(exchange::json(StatusCode::OK, &answer))
+    }
+
+    /// The resource, namespace and name that the parameters give; each may be empty.
+    fn subject(&self, info: &RequestInfo) -> Result<ObjectId, ApiError> {
+        let given = |name| info.query.get(name).unwrap_or_default().to_owned();
+        let mut id = ObjectId {
+            resource: given("resource"),
+            namespace: given("namespace"),
+            name: given("name"),
+        };
+        for part in
+            [&id.resource, &id.namespace, &id.name].into_iter().filter(|part| !part.is_empty())
+        {
+            Key::object(ERASED, "", part)
+                .map_err(|error| ApiError::bad_request(error.to_string()))?;
+        }
+        if id.resource.is_empty() {
+            return if id.name.is_empty() {
+                Ok(id)
+            } else {
+                Err(ApiError::bad_request("a name needs a resource"))
+            };
+        }
+        let (plural, group) = id.resource.split_once('.').unwrap_or((&id.resource, ""));
+        let catalogue = self.registry.catalogue();
+        let kind = catalogue.in_group(group).find(|kind| kind.plural == plural);
+        id.resource = match kind {
+            Some(kind) if kind.storage_prefix.is_empty() => {
+                return Err(ApiError::unknown_resource());
+            }
+            Some(kind) if kind.namespaced && id.namespace.is_empty() && !id.name.is_empty() => {
+                return Err(ApiError::bad_request(format!("a name of {plural} needs a namespace")));
+            }
+            Some(kind) => {
+                if !kind.namespaced {
+                    id.namespace.clear();
+                }
+                kind.storage_prefix.to_owned()
+            }
+            // Its definition may have been deleted.
+            None if group.contains('.') => format!("{group}/{plural}"),
+            None => return Err(ApiError::unknown_resource()),
+        };
+        Ok(id)
+    }
+
+    async fn changes(
+        &self,
+        recording: &Recording,
+        user: &User,
+        info: &RequestInfo,
+    ) -> Result<Value, ApiError> {
+        let (subject, catalogue) = (self.subject(info)?, self.registry.catalogue());
+        let query = query(info, &subject).map_err(ApiError::bad_request)?;
+        let is_named = query.object.is_some();
+        if is_named || !subject.resource.is_empty() && !subject.namespace.is_empty() {
+            self.authorizer.authorize(user, &reading_right(&catalogue, &subject)).await?;
+        }
+        let reading = recording.read().await?;
+        let begins = if subject.namespace.is_empty() {
+            reading.summary.begins
+        } else {
+            reading.begins(&subject.namespace)
+        };
+        let query = Query { since: query.since.max(reading.summary.begins), ..query };
+        let (authorizer, user) = (self.authorizer.clone(), user.clone());
+        let runtime = tokio::runtime::Handle::current();
+        let mut answer = reading
+            .with(move |history| {
+                // A failing authorizer shows nothing.
+                let allows = |right: RequestInfo| {
+                    runtime.block_on(authorizer.allows(&user, &right)).unwrap_or(false)
+                };
+                let (mut listable, mut authors) = (HashMap::new(), HashMap::new());
+                let page = history.changes(&query, &mut |id| {
+                    let all = || ObjectId { name: String::new(), ..id.clone() };
+                    let may_list = |all: &ObjectId| allows(reading_right(&catalogue, all));
+                    is_named
+                        || (subject.resource.is_empty() || subject.resource == id.resource)
+                            && *listable.entry(all()).or_insert_with_key(may_list)
+                })?;
+                let items = page.found.into_iter().map(|found| {
+                    let may_see =
+                        |namespace: &String| allows(right("get", GROUP, "authors", namespace, ""));
+                    let with_author =
+                        *authors.entry(found.id.namespace.clone()).or_insert_with_key(may_see);
+                    item(&catalogue, found, with_author)
+                });
+                let mut answer = json!({"items": items.collect::<Vec<_>>()});
+                if let Some(Position { time, revision }) = page.next {
+                    answer["continue"] = format!("{time}-{revision}").into();
+                }
+                Ok(answer)
+            })
+            .await?;
+        (answer["begins"], answer["gaps"]) = (text(begins).into(), gaps(&reading.summary.gaps));
+        Ok(answer)
+    }
+
+    /// Writes a key that every recorder finds, by its watch or by a relist, for as long as it matters.
+    async fn erase(
+        &self,
+        recording: &Recording,
+        user: &User,
+        info: &RequestInfo,
+    ) -> Result<Value, ApiError> {
+        let id = self.subject(info)?;
+        if id.name.is_empty() {
+            return Err(ApiError::bad_request("erasing needs a resource and a name"));
+        }
+        self.authorizer
+            .authorize(user, &right("delete", GROUP, "changes", &id.namespace, ""))
+            .await?;
+        let (client, object) = (&recording.client, key_of(&id));
+        let key = Key::object(ERASED, "", &format!("{:x}", Sha256::digest(&object)))?;
+        let lease = client
+            .grant_lease(recording.config.retention.as_secs().min(1 << 32) as i64 + 1)
+            .await?;
+        let mut expected = Revision(0);
+        while let Cas::Changed(there) =
+            client.replace(&key, expected, object.to_vec(), lease).await?
+        {
+            expected = there.map_or(Revision(0), |there| there.revision);
+        }
+        recording.read().await?;
+        Ok(json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}))
+    }
+
+    async fn dump(&self, recording: &Recording, user: &User) -> Result<Response, ApiError> {
+        self.authorizer.authorize(user, &right("list", "*", "*", "", "")).await?;
+        let Reading { history, stopped: None, .. } = recording.read().await? else {
+            return Err(ApiError::service_unavailable("this server's history has stopped"));
+        };
+        let (sender, pieces) = mpsc::channel(2);
+        // It ends when the receiver is dropped. A dump that is cut short fails its reader's check.
+        drop(tasks::blocking(move || {
+            if let Err(error) = history.dump(&mut Piped(sender)) {
+                tracing::warn!(%error, "the history was not sent whole");
+            }
+        }));
+        let pieces = body::stream(ReceiverStream::new(pieces));
+        Ok(exchange::with_type(StatusCode::OK, "application/octet-stream", "").map(|_| pieces))
+    }
+}
+
+/// A response's body as a file.
+struct Piped(mpsc::Sender<std::io::Result<Bytes>>);
+
+impl Write for Piped {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_| std::io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
+    let given = |name| info.query.get(name).filter(|value| !value.is_empty());
+    let time = |name| given(name).map(parse_time).transpose();
+    let until = time("until")?.into_iter().chain(info.at).min();
+    let mut before = Position { time: until.map_or(u64::MAX >> 8, |until| until + 1), revision: 0 };
+    if let Some(token) = given("continue") {
+        let parts = token.split_once('-').and_then(|(time, revision)| {
+            Some(Position { time: time.parse().ok()?, revision: revision.parse().ok()? })
+        });
+        before = before.min(parts.ok_or("invalid continue token")?);
+    }
+    let limit = given("limit").map_or(Ok(HISTORY_CHANGES_DEFAULT), str::parse::<usize>);
+    Ok(Query {
+        object: Some(subject.clone()).filter(|id| !id.name.is_empty()),
+        namespace: Some(subject.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+        since: time("since")?.unwrap_or_default(),
+        before,
+        limit: limit
+            .ok()
+            .filter(|limit| *limit > 0)
+            .ok_or("limit must be a positive number")?
+            .min(HISTORY_CHANGES_MAX),
+        with_states: info.query.flag("objects"),
+    })
+}
+
+fn right(
+    verb: &'static str,
+    group: &str,
+    resource: &str,
+    namespace: &str,
+    name: &str,
+) -> RequestInfo {
+    RequestInfo {
+        is_resource: true,
+        verb,
+        api_group: group.into(),
+        resource: resource.into(),
+        namespace: namespace.into(),
+        name: name.into(),
+        ..RequestInfo::default()
+    }
+}
+
+/// What reading the object, or without a name all of its kind, takes today.
+fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
+    let (group, plural, _) = resource_of(catalogue, id);
+    // The path of a Namespace names it as the request's namespace, too.
+    let namespace = if id.resource == "namespaces" { &id.name } else { &id.namespace };
+    right(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
+}
+
+/// Group and plural of an object's resource, and its kind while that is served.
+fn resource_of<'a>(
+    catalogue: &'a Catalogue,
+    id: &'a ObjectId,
+) -> (&'a str, &'a str, Option<&'a kijabi_meta::kind::Kind>) {
+    let stored = catalogue.kinds().iter().find(|kind| kind.storage_prefix == id.resource);
+    match stored.map(|kind| kind.storage()) {
+        Some(kind) => (kind.group, kind.plural, Some(kind)),
+        None => {
+            let (group, plural) = id.resource.split_once('/').unwrap_or(("", &id.resource));
+            (group, plural, None)
+        }
+    }
+}
+
+fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
+    let (group, plural, kind) = resource_of(catalogue, &found.id);
+    let mut item = json!({
+        "time": text(found.at.time),
+        "resourceVersion": found.at.revision.to_string(),
+        "resource": if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") },
+        "apiVersion": kind.map(|kind| kind.api_version()).unwrap_or_default(),
+        "kind": kind.map(|kind| kind.kind).unwrap_or_default(),
+        "namespace": found.id.namespace,
+        "name": found.id.name,
+        "operation": match found.operation {
+            Operation::Created => "created",
+            Operation::Updated => "updated",
+            Operation::Deleted => "deleted",
+            Operation::Erased => "erased",
+        },
+    });
+    if found.missing_since > 0 {
+        item["missingSince"] = text(found.missing_since).into();
+    }
+    if let Some(author) = found.author {
+        (item["verb"], item["subresource"]) = (author.verb.into(), author.subresource.into());
+        if with_author {
+            (item["user"], item["client"]) = (author.user.into(), author.client.into());
+        }
+    }
+    let object =
+        |state: State| decode(&key_of(&found.id), &state.object, Revision(state.revision)).ok();
+    for (side, state) in [("before", found.before), ("after", found.after)] {
+        if let Some(object) = state.and_then(object) {
+            (item["apiVersion"], item["kind"]) =
+                (object["apiVersion"].clone(), object["kind"].clone());
+            item[side] = object;
+        }
+    }
+    item
+}
+
+fn gaps(gaps: &[Gap]) -> Value {
+    gaps.iter().map(|gap| json!({"from": text(gap.from), "to": text(gap.to)})).collect()
+}
+
+fn extent(recording: &Recording, Reading { summary, now, stopped, .. }: &Reading) -> Value {
+    let mut extent = json!({
+        "begins": text(summary.begins),
+        "now": text(*now),
+        "gaps": gaps(&summary.gaps),
+        "bytes": summary.bytes,
+        "budgetBytes": recording.config.budget_bytes,
+        "retentionSeconds": recording.config.retention.as_secs(),
+    });
+    if let Some(why) = stopped {
+        extent["stopped"] = why.as_str().into();
+    }
+    extent
+}

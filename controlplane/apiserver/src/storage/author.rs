@@ -1,0 +1,33 @@
+//! Who asks for a write, noted in the same transaction, so that every API server's history knows it.
+//!
+//! The note is one key that each write overwrites. Only watches read it, and compaction removes it.
+
+use kijabi_common::clock;
+use kijabi_history::Author;
+use prost::Message as _;
+
+/// The key of the note.
+pub(crate) const AUTHOR_KEY: &str = "/registry/kijabi-history/author";
+
+tokio::task_local! {
+    static AUTHOR: Option<Author>;
+}
+
+/// Runs `work`, whose writes are noted as those of `author`.
+pub(crate) fn on_behalf<F: Future>(
+    author: Option<Author>,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    AUTHOR.scope(author, work)
+}
+
+/// The note for a write that this task makes now.
+pub(super) fn note() -> Option<Vec<u8>> {
+    let encoded = |author: &Option<Author>| {
+        let mut note = author.as_ref()?.encode_to_vec();
+        // Messages that follow each other are read as one.
+        note.extend(Author { time: clock::wall_ms(), ..Author::default() }.encode_to_vec());
+        Some(note)
+    };
+    AUTHOR.try_with(encoded).ok().flatten()
+}

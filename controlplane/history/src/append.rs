@@ -1,0 +1,279 @@
+//! Records changes. What is stored depends on the changes alone, so every API server has the same.
+
+use std::collections::BTreeMap;
+
+use parking_lot::MutexGuard;
+use prost::Message;
+
+use crate::database::below;
+use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
+use crate::stored::{Extent, FORMAT, Head, Record, Usage};
+use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, keys};
+
+/// A new state of an object, or its removal.
+#[derive(Clone, Debug, Default)]
+pub struct Change<'a> {
+    /// Which object.
+    pub id: ObjectId,
+    /// When.
+    pub at: Position,
+    /// Who asked for it, if anybody did.
+    pub author: Option<&'a Author>,
+    /// The new state, empty if the content is not to be kept; `None` for a removal.
+    pub object: Option<&'a [u8]>,
+    /// If not 0, other changes since this time may have been missed.
+    pub missing_since: u64,
+}
+
+/// Changes that are written together or not at all.
+#[derive(Debug)]
+pub struct Batch<'a> {
+    history: &'a History,
+    pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    namespaces: BTreeMap<String, Usage>,
+    extent: Option<Extent>,
+    /// Whose erased records must leave the files, too.
+    erased: Vec<ObjectId>,
+    _writer: MutexGuard<'a, ()>,
+}
+
+impl History {
+    /// Begins a write.
+    pub fn batch(&self) -> Batch<'_> {
+        Batch {
+            _writer: self.writer.lock(),
+            history: self,
+            pending: BTreeMap::new(),
+            namespaces: BTreeMap::new(),
+            extent: None,
+            erased: Vec::new(),
+        }
+    }
+}
+
+impl Batch<'_> {
+    /// Notes what an object is like when the history begins; `None` if it does not exist.
+    pub fn baseline(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        let Position { time, revision } = change.at;
+        self.set_head(&change.id, change.object, Head { time, revision, ..Head::default() })
+    }
+
+    /// The time and revision of an object's latest change, if the object exists.
+    pub fn latest(&self, id: &ObjectId) -> Result<Option<Position>, Error> {
+        let head = self.get::<Head>(&id.head())?;
+        Ok(head.map(|head| Position { time: head.time, revision: head.revision }))
+    }
+
+    /// Records a change, unless it changes nothing or is a heartbeat.
+    pub fn record(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        let (id, content) = (&change.id, &self.history.content);
+        let head = self.get::<Head>(&id.head())?;
+        let mut record = Record {
+            author: change.author.map(|author| Author { time: 0, ..author.clone() }),
+            missing_since: change.missing_since,
+            ..Record::default()
+        };
+        let Some(mut head) = head else {
+            if change.object.is_none() {
+                return Ok(());
+            }
+            record.set_operation(Operation::Created);
+            let (Position { time, revision }, _) = self.add(id, change.at, &record);
+            return self.set_head(id, change.object, Head { time, revision, ..Head::default() });
+        };
+        let mut before = content.open(id, std::mem::take(&mut head.object)).unwrap_or_default();
+        record.revision_before = head.revision;
+        let Some(after) = change.object else {
+            record.set_operation(Operation::Deleted);
+            record.before = self.difference(id, &[], &before)?;
+            self.add(id, change.at, &record);
+            return self.set_head(id, None, head);
+        };
+        if head.revision == change.at.revision || !after.is_empty() && after == before {
+            // It may have been written to be encrypted with another key.
+            return self.set_head(id, Some(after), head);
+        }
+        if content.is_heartbeat(id, &before, after) {
+            return Ok(());
+        }
+        let is_over = self.refill(&mut head, change.at.time);
+        let freed = if is_over { self.merge(id, &mut head, &mut before, &mut record)? } else { 0 };
+        record.is_relative = head.chain < CHAIN_MAX && !after.is_empty();
+        record.before =
+            self.difference(id, if record.is_relative { after } else { &[] }, &before)?;
+        let (Position { time, revision }, bytes) = self.add(id, change.at, &record);
+        let chain = if record.is_relative { head.chain + 1 } else { 0 };
+        let spent = (head.spent + bytes).saturating_sub(freed);
+        self.set_head(id, Some(after), Head { time, revision, chain, spent, object: Vec::new() })
+    }
+
+    /// Gives an object back what time has earned it, and says whether it has still spent too much.
+    fn refill(&self, head: &mut Head, time: u64) -> bool {
+        let settings = self.history.settings;
+        let burst = (settings.budget / OBJECT_SHARE).max(OBJECT_BURST_BYTES_MIN);
+        // From the epoch, so that fractions add up however often this runs.
+        let rate = u128::from(burst * OBJECT_BURSTS);
+        let earned = |time: u64| u128::from(time) * rate / u128::from(settings.retention.max(1));
+        let earned = earned(time).saturating_sub(earned(head.time));
+        head.spent = u128::from(head.spent).saturating_sub(earned) as u64;
+        head.spent > burst
+    }
+
+    /// Takes back the object's latest update, so that `record` stands for both. Returns its size.
+    fn merge(
+        &mut self,
+        id: &ObjectId,
+        head: &mut Head,
+        before: &mut Vec<u8>,
+        record: &mut Record,
+    ) -> Result<u64, Error> {
+        let at = Position { time: head.time, revision: head.revision };
+        let last = self.get::<Record>(&id.record(at))?;
+        let Some(last) = last.filter(|last| last.operation() == Operation::Updated) else {
+            return Ok(0);
+        };
+        *before = self.history.undo(id, before, &last)?;
+        record.revision_before = last.revision_before;
+        record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };
+        record.author = None;
+        head.chain = if last.is_relative { head.chain.saturating_sub(1) } else { CHAIN_MAX };
+        let bytes = size(id, &last);
+        self.remove(id, at, bytes);
+        Ok(bytes)
+    }
+
+    /// Removes all records of an object, and leaves one that says so.
+    pub fn erase(&mut self, change: &Change<'_>) -> Result<(), Error> {
+        self.write()?;
+        let (id, prefix) = (&change.id, change.id.prefix());
+        let mut cursor = self.history.db.raw_iterator();
+        cursor.seek(&prefix);
+        if below(&cursor, &prefix)?.is_none() {
+            return Ok(());
+        }
+        while let Some((rest, value)) = below(&cursor, &prefix)? {
+            if let Some(at) = Position::of_bytes(rest) {
+                self.remove(id, at, size(id, &Record::decode(value)?));
+            }
+            cursor.next();
+        }
+        let author = change.author.map(|author| Author { time: 0, ..author.clone() });
+        let operation = Operation::Erased.into();
+        self.add(id, change.at, &Record { operation, author, ..Record::default() });
+        self.erased.push(id.clone());
+        Ok(())
+    }
+
+    /// Notes that everything up to `at` is recorded. The first call begins the history at `begins`.
+    pub fn advance(&mut self, at: Position, begins: u64, gap: Option<Gap>) {
+        let stored = self.extent.take().or_else(|| self.history.totals.read().extent.clone());
+        let mut extent = stored.unwrap_or(Extent { begins, ..Extent::default() });
+        (extent.format, extent.time, extent.revision) = (FORMAT, at.time, at.revision);
+        extent.gaps.extend(gap);
+        if extent.gaps.len() > GAPS_MAX {
+            let oldest = extent.gaps.remove(0);
+            extent.gaps[0].from = oldest.from;
+        }
+        self.extent = Some(extent);
+    }
+
+    /// Writes it all.
+    pub fn commit(mut self) -> Result<(), Error> {
+        self.write()?;
+        for id in &self.erased {
+            // This also writes the memory table out, which ends the log that has them.
+            self.history.db.flush()?;
+            self.history.db.compact_range(Some(id.prefix()), Some(id.end()));
+        }
+        Ok(())
+    }
+
+    fn write(&mut self) -> Result<(), Error> {
+        let mut batch = rocksdb::WriteBatch::default();
+        for (key, value) in std::mem::take(&mut self.pending) {
+            match value {
+                Some(value) => batch.put(key, value),
+                None => batch.delete(key),
+            }
+        }
+        for (namespace, usage) in &self.namespaces {
+            if *usage == Usage::default() {
+                batch.delete(keys::usage(namespace));
+            } else {
+                batch.put(keys::usage(namespace), usage.encode_to_vec());
+            }
+        }
+        if let Some(extent) = &self.extent {
+            batch.put(keys::EXTENT, extent.encode_to_vec());
+        }
+        self.history.db.write(batch)?;
+        let mut totals = self.history.totals.write();
+        for (namespace, usage) in std::mem::take(&mut self.namespaces) {
+            let before = if usage == Usage::default() {
+                totals.namespaces.remove(&namespace)
+            } else {
+                totals.namespaces.insert(namespace, usage)
+            };
+            totals.bytes = totals.bytes + usage.bytes - before.map_or(0, |before| before.bytes);
+        }
+        totals.extent = self.extent.take().or(totals.extent.take());
+        Ok(())
+    }
+
+    fn get<T: Message + Default>(&self, key: &[u8]) -> Result<Option<T>, Error> {
+        let decoded = match self.pending.get(key) {
+            Some(pending) => pending.as_deref().map(T::decode),
+            None => self.history.db.get_pinned(key)?.as_deref().map(T::decode),
+        };
+        Ok(decoded.transpose()?)
+    }
+
+    pub(crate) fn usage(&mut self, namespace: &str) -> &mut Usage {
+        let stored = || self.history.totals.read().namespaces.get(namespace).copied();
+        self.namespaces.entry(namespace.into()).or_insert_with(|| stored().unwrap_or_default())
+    }
+
+    fn difference(&self, id: &ObjectId, base: &[u8], state: &[u8]) -> Result<Vec<u8>, Error> {
+        if state.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.history.content.seal(id, delta::make(base, state))
+    }
+
+    fn set_head(&mut self, id: &ObjectId, state: Option<&[u8]>, head: Head) -> Result<(), Error> {
+        let object = match state {
+            Some([]) => Some(Vec::new()),
+            Some(state) => Some(self.history.content.seal(id, state.to_vec())?),
+            None => None,
+        };
+        self.pending
+            .insert(id.head(), object.map(|object| Head { object, ..head }.encode_to_vec()));
+        Ok(())
+    }
+
+    /// Adds a record after all of its namespace; returns where, and its size.
+    fn add(&mut self, id: &ObjectId, at: Position, record: &Record) -> (Position, u64) {
+        let (bytes, usage) = (size(id, record), self.usage(&id.namespace));
+        // After a restore, revisions may have gone back; then the time must go on.
+        let is_behind = at.revision <= record.revision_before;
+        usage.latest = at.time.max(usage.latest + u64::from(is_behind));
+        usage.bytes += bytes;
+        let at = Position { time: usage.latest, ..at };
+        self.pending.insert(id.record(at), Some(record.encode_to_vec()));
+        self.pending.insert(id.index(at), Some(bytes.encode_to_vec()));
+        (at, bytes)
+    }
+
+    pub(crate) fn remove(&mut self, id: &ObjectId, at: Position, bytes: u64) {
+        let usage = self.usage(&id.namespace);
+        usage.bytes = usage.bytes.saturating_sub(bytes);
+        self.pending.insert(id.record(at), None);
+        self.pending.insert(id.index(at), None);
+    }
+}
+
+/// What a record and its entry in the index count against the budget.
+fn size(id: &ObjectId, record: &Record) -> u64 {
+    const KEY_BYTES: usize = 48;
+    (record.encoded_len() + id.resource.len() + id.name.len() + KEY_BYTES) as u64
+}

@@ -1,0 +1,179 @@
+//! The open database, and what is known of it without reading it.
+//!
+//! Its log is written without a sync: what a power cut takes is the end of the history together with the
+//! revision that says how far it reaches, and is recorded again from the store.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options};
+
+use crate::limits::{BLOCK_CACHE_BYTES, WRITE_BUFFER_BYTES};
+use crate::stored::{Extent, FORMAT, Usage};
+use crate::{Content, Error, Gap, keys};
+
+pub(crate) const DATABASE: &str = "db";
+
+pub(crate) type Cursor<'a> = rocksdb::DBRawIteratorWithThreadMode<'a, DB>;
+
+/// How much is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// For how long, in milliseconds.
+    pub retention: u64,
+    /// How many bytes of changes, before the database compresses them.
+    pub budget: u64,
+}
+
+/// How far a history reaches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// The earliest time that can be asked for.
+    pub begins: u64,
+    /// The revision of the store up to which it was recorded.
+    pub revision: i64,
+    /// When that was so.
+    pub time: u64,
+    /// Where changes are missing, oldest first.
+    pub gaps: Vec<Gap>,
+    /// What counts against the budget.
+    pub bytes: u64,
+}
+
+/// The extent and the namespaces' usage, as they are stored.
+#[derive(Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) extent: Option<Extent>,
+    pub(crate) namespaces: BTreeMap<String, Usage>,
+    pub(crate) bytes: u64,
+}
+
+/// A history. Any number of threads may read it while one writes.
+pub struct History {
+    pub(crate) db: DB,
+    pub(crate) directory: PathBuf,
+    pub(crate) settings: Settings,
+    pub(crate) content: Box<dyn Content>,
+    pub(crate) totals: RwLock<Totals>,
+    pub(crate) writer: Mutex<()>,
+}
+
+impl std::fmt::Debug for History {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("History").field(&self.directory).finish()
+    }
+}
+
+impl History {
+    /// Opens or creates the history in `directory`.
+    pub fn open(
+        directory: &Path,
+        settings: Settings,
+        content: Box<dyn Content>,
+    ) -> Result<Self, Error> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let db = DB::open(&options(), directory.join(DATABASE))?;
+        let totals = RwLock::new(Totals::read(&db)?);
+        let directory = directory.to_owned();
+        Ok(Self { db, directory, settings, content, totals, writer: Mutex::new(()) })
+    }
+
+    /// How far it reaches at the time `now`; `None` until it has been filled.
+    pub fn summary(&self, now: u64) -> Option<Summary> {
+        let totals = self.totals.read();
+        let mut summary = Summary { bytes: totals.bytes, ..totals.extent.clone()?.into() };
+        summary.begins = summary.begins.max(now.saturating_sub(self.settings.retention));
+        summary.gaps.retain(|gap| gap.to > summary.begins);
+        Some(summary)
+    }
+
+    /// The time before which a namespace's changes were dropped; 0 if none were.
+    pub fn begins_in(&self, namespace: &str) -> u64 {
+        self.totals.read().namespaces.get(namespace).map_or(0, |usage| usage.begins)
+    }
+
+    /// Removes everything, the extent first.
+    pub fn clear(&self) -> Result<(), Error> {
+        let _writer = self.writer.lock();
+        *self.totals.write() = Totals::default();
+        let mut cursor = self.db.raw_iterator();
+        cursor.seek_to_first();
+        if cursor.valid() {
+            let mut batch = rocksdb::WriteBatch::default();
+            batch.delete_range(&b"\0"[..], &b"\xff"[..]);
+            self.db.write(batch)?;
+            self.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        }
+        Ok(cursor.status()?)
+    }
+}
+
+impl From<Extent> for Summary {
+    fn from(Extent { begins, revision, time, gaps, .. }: Extent) -> Self {
+        Self { begins, revision, time, gaps, bytes: 0 }
+    }
+}
+
+impl Extent {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Self, Error> {
+        let extent = Self::decode(bytes)?;
+        if extent.format > FORMAT { Err(Error::TooNew(extent.format)) } else { Ok(extent) }
+    }
+}
+
+impl Totals {
+    pub(crate) fn read(db: &DB) -> Result<Self, Error> {
+        let extent = db.get(keys::EXTENT)?.as_deref().map(Extent::read).transpose()?;
+        let mut totals = Self { extent, ..Self::default() };
+        let mut cursor = db.raw_iterator();
+        cursor.seek(keys::USAGES);
+        while let Some((namespace, value)) = below(&cursor, keys::USAGES)? {
+            let usage = Usage::decode(value)?;
+            totals.bytes += usage.bytes;
+            totals.namespaces.insert(keys::text(Some(namespace))?, usage);
+            cursor.next();
+        }
+        Ok(totals)
+    }
+}
+
+/// The rest of a key after a prefix, and its value.
+type Item<'a> = (&'a [u8], &'a [u8]);
+
+/// What the cursor is at, if that has this prefix.
+pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<Item<'a>>, Error> {
+    let Some((key, value)) = cursor.item() else {
+        cursor.status()?;
+        return Ok(None);
+    };
+    Ok(key.strip_prefix(prefix).map(|rest| (rest, value)))
+}
+
+pub(crate) fn options() -> Options {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+    // Neighbours are alike, so larger blocks compress much better.
+    blocks.set_block_size(16 << 10);
+    blocks.set_bloom_filter(10.0, false);
+    // In parts, so that the memory does not grow with the history.
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    blocks.set_partition_filters(true);
+    blocks.set_cache_index_and_filter_blocks(true);
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    options.set_max_write_buffer_number(2);
+    options.set_target_file_size_base(16 << 20);
+    options.set_max_bytes_for_level_base(16 << 20);
+    options.set_max_open_files(128);
+    options.set_keep_log_file_num(1);
+    options.set_max_log_file_size(1 << 20);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options
+}

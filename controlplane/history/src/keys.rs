@@ -1,0 +1,107 @@
+//! The keys in the database. Numbers are big-endian, so keys sort by time.
+//!
+//! ```text
+//! e                                                    Extent
+//! n namespace                                          Usage
+//! o resource 0 namespace 0 name 0 time revision        Record
+//! o resource 0 namespace 0 name 0 ff                   Head
+//! t namespace 0 time revision resource 0 name          the record's size: the index by time
+//! ```
+
+use crate::{Error, Position};
+
+pub(crate) const EXTENT: &[u8] = b"e";
+pub(crate) const USAGES: &[u8] = b"n";
+pub(crate) const OBJECTS: &[u8] = b"o";
+const POSITION_BYTES: usize = 16;
+
+/// Which object. No part contains a zero byte.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectId {
+    /// The resource's prefix in the store.
+    pub resource: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+}
+
+impl ObjectId {
+    /// What all keys of this object begin with.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        objects(&[&self.resource, &self.namespace, &self.name])
+    }
+
+    pub(crate) fn head(&self) -> Vec<u8> {
+        [&self.prefix()[..], b"\xff"].concat()
+    }
+
+    /// The first key after all of this object's.
+    pub(crate) fn end(&self) -> Vec<u8> {
+        [&self.prefix()[..], b"\xff\xff"].concat()
+    }
+
+    pub(crate) fn record(&self, at: Position) -> Vec<u8> {
+        [&self.prefix()[..], &at.bytes()].concat()
+    }
+
+    pub(crate) fn index(&self, at: Position) -> Vec<u8> {
+        let (resource, name) = (self.resource.as_bytes(), self.name.as_bytes());
+        [&index(&self.namespace)[..], &at.bytes(), resource, b"\0", name].concat()
+    }
+
+    /// The object of a record's or a head's key, and the record's position.
+    pub(crate) fn of_key(key: &[u8]) -> Result<(Self, Option<Position>), Error> {
+        let mut parts = key[1..].splitn(4, |byte| *byte == 0);
+        let mut next = || text(parts.next());
+        let id = Self { resource: next()?, namespace: next()?, name: next()? };
+        Ok((id, parts.next().and_then(Position::of_bytes)))
+    }
+
+    /// The object and position of what follows the namespace in a key of the index.
+    pub(crate) fn of_index(namespace: &str, rest: &[u8]) -> Result<(Self, Position), Error> {
+        let (position, rest) = rest.split_at_checked(POSITION_BYTES).ok_or_else(bad_key)?;
+        let mut parts = rest.splitn(2, |byte| *byte == 0);
+        let (resource, name) = (text(parts.next())?, text(parts.next())?);
+        let id = Self { resource, namespace: namespace.into(), name };
+        Ok((id, Position::of_bytes(position).ok_or_else(bad_key)?))
+    }
+}
+
+impl Position {
+    pub(crate) fn bytes(self) -> [u8; POSITION_BYTES] {
+        ((u128::from(self.time) << 64) | u128::from(self.revision as u64)).to_be_bytes()
+    }
+
+    pub(crate) fn of_bytes(bytes: &[u8]) -> Option<Self> {
+        let both = u128::from_be_bytes(bytes.try_into().ok()?);
+        Some(Self { time: (both >> 64) as u64, revision: both as i64 })
+    }
+}
+
+/// What the keys of objects with these first parts of their id begin with.
+pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
+    let mut key = OBJECTS.to_vec();
+    for part in parts {
+        key.extend_from_slice(part.as_bytes());
+        key.push(0);
+    }
+    key
+}
+
+/// What a namespace's keys in the index begin with.
+pub(crate) fn index(namespace: &str) -> Vec<u8> {
+    [b"t", namespace.as_bytes(), b"\0"].concat()
+}
+
+pub(crate) fn usage(namespace: &str) -> Vec<u8> {
+    [USAGES, namespace.as_bytes()].concat()
+}
+
+pub(crate) fn text(part: Option<&[u8]>) -> Result<String, Error> {
+    part.and_then(|part| String::from_utf8(part.to_vec()).ok()).ok_or_else(bad_key)
+}
+
+fn bad_key() -> Error {
+    Error::Damaged("a key cannot be read".into())
+}

@@ -1,0 +1,26 @@
+//! The history's bounds.
+
+/// Differences in a row before a state is stored whole: the work of reading any one state.
+pub const CHAIN_MAX: u32 = 32;
+/// One object may use this part of the budget in a burst; then its changes are merged.
+pub const OBJECT_SHARE: u64 = 64;
+/// That burst, however small the budget is.
+pub const OBJECT_BURST_BYTES_MIN: u64 = 16 << 10;
+/// Bursts that an object is granted during one retention period.
+pub const OBJECT_BURSTS: u64 = 4;
+/// Gaps that are remembered; older ones are merged.
+pub const GAPS_MAX: usize = 64;
+/// Records that one write drops.
+pub const DROPPED_RECORDS_MAX: usize = 1_000;
+/// Changes that one query looks at before it returns a position to continue from.
+pub const SCANNED_CHANGES_MAX: usize = 200_000;
+/// Bytes of objects after which a query of changes returns.
+pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The largest object, key or value.
+pub const VALUE_BYTES_MAX: usize = 64 << 20;
+/// Bytes in one write of an import.
+pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
+/// One of the database's two write buffers.
+pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
+/// Its cache of blocks, indexes included.
+pub const BLOCK_CACHE_BYTES: usize = 6 << 20;

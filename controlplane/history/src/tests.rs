@@ -1,0 +1,236 @@
+//! The history beside a model that keeps every state whole, and its bounds.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::*;
+
+const DAY: u64 = 86_400_000;
+const ROOMY: Settings = Settings { retention: 30 * DAY, budget: 1 << 30 };
+
+/// Hides the objects of the resource `sealed`.
+struct Flipping;
+
+impl Content for Flipping {
+    fn seal(&self, id: &ObjectId, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
+        Ok(if id.resource == "sealed" { bytes.iter().map(|byte| !byte).collect() } else { bytes })
+    }
+
+    fn open(&self, id: &ObjectId, bytes: Vec<u8>) -> Option<Vec<u8>> {
+        self.seal(id, bytes).ok()
+    }
+
+    fn is_heartbeat(&self, _: &ObjectId, _: &[u8], after: &[u8]) -> bool {
+        after == b"beat"
+    }
+}
+
+fn open(directory: &Path, settings: Settings) -> History {
+    History::open(directory, settings, Box::new(Flipping)).unwrap()
+}
+
+fn id(resource: &str, namespace: &str, name: &str) -> ObjectId {
+    ObjectId { resource: resource.into(), namespace: namespace.into(), name: name.into() }
+}
+
+/// A change whose revision is its time.
+fn change<'a>(id: &ObjectId, time: u64, object: Option<&'a str>) -> Change<'a> {
+    let at = Position { time, revision: time as i64 };
+    Change { id: id.clone(), at, object: object.map(str::as_bytes), ..Change::default() }
+}
+
+fn put(history: &History, id: &ObjectId, time: u64, object: Option<&str>) {
+    let (mut batch, change) = (history.batch(), change(id, time, object));
+    batch.record(&change).unwrap();
+    batch.advance(change.at, 0, None);
+    batch.commit().unwrap();
+    history.trim().unwrap();
+}
+
+fn at(history: &History, resource: &str, time: u64) -> BTreeMap<ObjectId, String> {
+    let mut all = BTreeMap::new();
+    let mut visit = |past: Past| {
+        all.insert(past.id, String::from_utf8(past.state.object).unwrap());
+        true
+    };
+    history.visit_at(&[resource], None, time, &mut visit).unwrap();
+    all
+}
+
+/// All changes, oldest first, read in small pages.
+fn listed(history: &History, object: Option<&ObjectId>) -> Vec<Found> {
+    let mut before = Some(Position { time: u64::MAX >> 8, revision: 0 });
+    let (mut all, object) = (Vec::new(), object.cloned());
+    while let Some(bound) = before {
+        let (object, with_states) = (object.clone(), true);
+        let query = Query { object, before: bound, limit: 7, with_states, ..Query::default() };
+        let page = history.changes(&query, &mut |_| true).unwrap();
+        all.extend(page.found);
+        before = page.next;
+    }
+    all.reverse();
+    all
+}
+
+fn on_disk(directory: &Path, text: &str) -> bool {
+    std::fs::read_dir(directory.join("db")).unwrap().any(|entry| {
+        let bytes = std::fs::read(entry.unwrap().path()).unwrap_or_default();
+        bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+    #[test]
+    fn every_state_and_change_is_read_back(steps in vec((0..2_usize, 0..2_usize, 0..60_u8), 1..300)) {
+        let directory = tempfile::tempdir().unwrap();
+        let history = open(directory.path(), ROOMY);
+        let (mut states, mut changes) = (vec![BTreeMap::new()], Vec::new());
+        let mut batch = history.batch();
+        for (time, (namespace, name, what)) in (1..).zip(steps) {
+            let id = id("sealed", ["", "n"][namespace], ["a", "a-1"][name]);
+            let mut now = states.last().unwrap().clone();
+            let object = (what > 0).then(|| format!("{{{}: {time}}}", "x".repeat(what.into())));
+            let before = match &object {
+                Some(object) => now.insert(id.clone(), object.clone()),
+                None => now.remove(&id),
+            };
+            batch.record(&change(&id, time, object.as_deref())).unwrap();
+            if what % 5 == 0 {
+                batch.commit().unwrap();
+                batch = history.batch();
+            }
+            changes.extend((before != object).then_some((id, time, before, object)));
+            states.push(now);
+        }
+        batch.commit().unwrap();
+        for (time, state) in (0..).zip(&states) {
+            prop_assert_eq!(&at(&history, "sealed", time), state);
+        }
+        let text = |state: Option<State>| state.map(|it| String::from_utf8(it.object).unwrap());
+        let plain = |one: Found| (one.id, one.at.time, text(one.before), text(one.after));
+        prop_assert_eq!(&listed(&history, None).into_iter().map(plain).collect::<Vec<_>>(), &changes);
+        let one = id("sealed", "n", "a");
+        changes.retain(|change| change.0 == one);
+        let own: Vec<_> = listed(&history, Some(&one)).into_iter().map(plain).collect();
+        prop_assert_eq!(own, changes);
+        let existing: Vec<_> = states.last().unwrap().keys().cloned().collect();
+        prop_assert_eq!(history.existing(&|_| true).unwrap(), existing);
+    }
+}
+
+#[test]
+fn heartbeats_and_rewrites_are_left_out_and_clocks_do_not_reorder() {
+    let directory = tempfile::tempdir().unwrap();
+    let (history, node) = (open(directory.path(), ROOMY), id("nodes", "", "a"));
+    for (time, object) in [(10, "one"), (11, "beat"), (12, "one")] {
+        put(&history, &node, time, Some(object));
+    }
+    let mut batch = history.batch();
+    let early = Position { time: 5, revision: 13 };
+    batch.record(&Change { at: early, ..change(&node, 0, Some("two")) }).unwrap();
+    batch.commit().unwrap();
+    let found: Vec<_> =
+        listed(&history, None).iter().map(|it| (it.at.time, it.operation)).collect();
+    assert_eq!(found, [(10, Operation::Created), (10, Operation::Updated)]);
+    assert_eq!(at(&history, "nodes", 10)[&node], "two");
+}
+
+#[test]
+fn a_busy_object_or_namespace_does_not_push_the_others_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), Settings { budget: 100_000, ..ROOMY });
+    let (quiet, busy) = (id("maps", "n", "quiet"), id("maps", "n", "busy"));
+    put(&history, &quiet, 1, Some("first"));
+    put(&history, &quiet, 2, Some("second"));
+    for time in 3..5_000 {
+        put(&history, &busy, time, Some(&format!("state {time}")));
+        put(&history, &id("maps", "flood", &time.to_string()), time, Some("new"));
+    }
+    assert!(history.summary(5_000).unwrap().bytes <= 100_000);
+    assert_eq!(at(&history, "maps", 1)[&quiet], "first");
+    assert_eq!(history.begins_in("n"), 0);
+    assert!(history.begins_in("flood") > 3_000);
+    let kept = listed(&history, Some(&busy));
+    let (merged, earlier) = (&kept[kept.len() - 1], &kept[kept.len() - 2]);
+    assert_eq!((merged.missing_since, merged.at.time), (earlier.at.time + 1, 4_999));
+    assert_eq!(merged.before, earlier.after);
+    assert_eq!(at(&history, "maps", 4_999)[&busy], "state 4999");
+    assert_eq!(at(&history, "maps", 4)[&busy], "state 4");
+}
+
+#[test]
+fn old_changes_expire_and_the_objects_stay() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), ROOMY);
+    let (kept, gone) = (id("maps", "a", "kept"), id("maps", "b", "gone"));
+    put(&history, &kept, 1, Some("one"));
+    put(&history, &gone, 2, Some("one"));
+    put(&history, &gone, 3, None);
+    put(&history, &kept, 20 * DAY, Some("two"));
+    history.expire(31 * DAY).unwrap();
+    assert_eq!(listed(&history, None).len(), 1);
+    assert_eq!(at(&history, "maps", DAY), [(kept, "one".to_owned())].into());
+    assert_eq!(history.summary(31 * DAY).unwrap().begins, DAY);
+    history.expire(60 * DAY).unwrap();
+    drop(history);
+    assert!(open(directory.path(), ROOMY).totals.read().namespaces.is_empty());
+}
+
+#[test]
+fn what_is_sealed_or_erased_is_not_in_the_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let (history, map) = (open(directory.path(), ROOMY), id("maps", "n", "a"));
+    put(&history, &id("sealed", "n", "a"), 1, Some("Qz7-hidden"));
+    put(&history, &id("sealed", "n", "a"), 2, Some("other"));
+    put(&history, &map, 3, Some("Wx9-leaked"));
+    history.db.flush().unwrap();
+    put(&history, &map, 4, Some("clean"));
+    assert!(on_disk(directory.path(), "Wx9-leaked") && !on_disk(directory.path(), "Qz7-hidden"));
+    let mut batch = history.batch();
+    batch.erase(&change(&map, 5, None)).unwrap();
+    batch.commit().unwrap();
+    assert!(!on_disk(directory.path(), "Wx9-leaked"));
+    let found: Vec<_> = listed(&history, Some(&map)).iter().map(|it| it.operation).collect();
+    assert_eq!(found, [Operation::Erased]);
+    assert!(at(&history, "maps", 4).is_empty());
+    assert_eq!(at(&history, "maps", 5)[&map], "clean");
+}
+
+#[test]
+fn a_dump_replaces_a_history_whole_or_not_at_all() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (source, target) = (open(from.path(), ROOMY), open(to.path(), ROOMY));
+    put(&source, &id("maps", "n", "a"), 1, Some("one"));
+    put(&source, &id("maps", "n", "a"), 2, Some("two"));
+    put(&target, &id("maps", "own", "b"), 3, Some("own"));
+    let mut dump = Vec::new();
+    assert!(dump_directory(from.path(), &mut dump).unwrap());
+    let mut altered = dump.clone();
+    altered[dump.len() / 2] ^= 1;
+    for bad in [&dump[..dump.len() - 12], &altered, b"", b"something else"] {
+        std::fs::write(to.path().join(IMPORT_FILE), bad).unwrap();
+        assert!(matches!(target.import(), Err(Error::Damaged(_))));
+        assert_eq!(listed(&target, None).len(), 1);
+    }
+    std::fs::write(to.path().join(IMPORT_FILE), dump).unwrap();
+    target.import().unwrap();
+    assert_eq!(listed(&target, None), listed(&source, None));
+    assert_eq!(target.summary(3), source.summary(3));
+    assert!(!to.path().join(IMPORT_FILE).exists());
+}
+
+#[test]
+fn a_newer_format_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let newer = stored::Extent { format: stored::FORMAT + 1, ..Default::default() };
+    open(directory.path(), ROOMY)
+        .db
+        .put(keys::EXTENT, prost::Message::encode_to_vec(&newer))
+        .unwrap();
+    let opened = History::open(directory.path(), ROOMY, Box::new(Flipping));
+    assert!(matches!(opened, Err(Error::TooNew(2))));
+}
