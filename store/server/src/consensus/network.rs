@@ -18,6 +18,7 @@ use openraft::raft::{
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::applier::SnapshotData;
@@ -183,22 +184,28 @@ impl Connection {
         let messages = futures::stream::unfold(requests, |mut requests| async move {
             requests.next().await.map(|message| (message, requests))
         });
-        let answers = match call(setup, self.link.log.append(messages)).await {
+        // The connection keeps the requests' stream after the answers were dropped. Raft's streams
+        // to one member share their state and its lock: an old one would take the next one's
+        // requests, and keep the lock while it waits for more.
+        let (wanted, unwanted) = oneshot::channel::<()>();
+        let answers = match call(setup, self.link.log.append(messages.take_until(unwanted))).await {
             Ok(answers) => answers,
             Err(status) => {
+                drop(wanted);
                 // Raft waits between two requests, but here it was not asked for the first.
                 tokio::time::sleep(BACKOFF).await;
                 return Err(self.failed(&status));
             }
         };
         let this = &*self;
-        let appended = futures::stream::unfold(Some((answers, window)), move |going| async move {
-            let (mut answers, window) = going?;
+        let going = Some((answers, window, wanted));
+        let appended = futures::stream::unfold(going, move |going| async move {
+            let (mut answers, window, wanted) = going?;
             match window.next_answer(&mut answers).await {
                 Ok(Some(answer)) => {
                     let answer = this.checked(answer);
                     let going_on = matches!(answer, Ok(Ok(_)));
-                    Some((answer, going_on.then_some((answers, window))))
+                    Some((answer, going_on.then_some((answers, window, wanted))))
                 }
                 Ok(None) => None,
                 Err(status) => Some((Err(this.failed(&status)), None)),

@@ -166,7 +166,6 @@ async fn assert_takes_no_write(cluster: &Cluster, member: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a known fault: the member may not become ready after the third voter is back"]
 async fn a_member_whose_disk_was_rolled_back_catches_up_only_with_a_confirmed_leader() {
     let mut cluster = Cluster::start_with(3, patient).await;
     let (leader, follower) = roll_back(&mut cluster).await;
