@@ -7,6 +7,7 @@
 pub mod bbolt;
 pub mod etcd_wal;
 pub mod lock;
+pub mod reach;
 pub mod small;
 pub mod snapshot;
 pub mod state;

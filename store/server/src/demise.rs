@@ -8,6 +8,9 @@
 //! The evidence: the leader's stream of entries has ended, and its peer URLs *refuse* connections,
 //! which only a machine that runs can do, for a port on which nobody listens. A leader that is
 //! stopped, slow, or behind a broken network refuses nothing, and is waited for as in etcd.
+//!
+//! A leader that nobody can connect to counts as gone, too. Behind a firewall it would go on
+//! sending heartbeats, while no other member could bring it a write or a read.
 // Differs from etcd: it always waits for the election timeout.
 
 use std::io::ErrorKind;
@@ -44,12 +47,15 @@ const ANSWER_LIMIT: Duration = Duration::from_millis(300);
 /// How often to ask the others about one leader, and the pause between.
 const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(60);
+/// For so many election timeouts connections to a leader must have failed.
+const UNREACHABLE_TIMEOUTS: u32 = 3;
 
 /// What this member knows of its leader's end. Cloning shares.
 #[derive(Clone)]
 pub(crate) struct Demise {
     route: Route,
     streams: Streams,
+    election_timeout: Duration,
     /// One look at a time for each member that asks, and this one.
     probes: Arc<Semaphore>,
     /// Whether this member looks after its leader now.
@@ -81,9 +87,16 @@ enum Round {
 // === impl Demise ===
 
 impl Demise {
-    pub(crate) fn new(route: Route, streams: Streams) -> Self {
+    pub(crate) fn new(route: Route, streams: Streams, election_timeout: Duration) -> Self {
         let probes = Arc::new(Semaphore::new(DEMISE_PROBES_MAX));
-        Self { route, streams, probes, looks: Arc::default(), news: Arc::default() }
+        Self {
+            route,
+            streams,
+            election_timeout,
+            probes,
+            looks: Arc::default(),
+            news: Arc::default(),
+        }
     }
 
     /// Looks after the leader whenever a stream of entries has ended, and when another member has
@@ -94,6 +107,7 @@ impl Demise {
             tokio::select! {
                 changed = ended.changed() => if changed.is_err() { return },
                 () = self.news.notified() => {}
+                () = self.leader_is_unreachable() => {}
             }
             self.looks.store(true, Ordering::Relaxed);
             for _ in 0..ROUNDS {
@@ -104,6 +118,20 @@ impl Demise {
             }
             self.looks.store(false, Ordering::Relaxed);
         }
+    }
+
+    async fn leader_is_unreachable(&self) {
+        loop {
+            tokio::time::sleep(self.election_timeout).await;
+            let leader = self.route.raft().metrics().borrow_watched().current_leader;
+            if leader.is_some_and(|leader| self.is_unreachable(leader)) {
+                return;
+            }
+        }
+    }
+
+    fn is_unreachable(&self, member: u64) -> bool {
+        self.route.is_unreachable(member, self.election_timeout * UNREACHABLE_TIMEOUTS)
     }
 
     /// Answers another member: whether the leader of that vote is gone, and how far the log goes
@@ -184,7 +212,7 @@ impl Demise {
                 peer.peer_urls.clone()
             };
             // An open stream may be about to end, too: they end one after the other.
-            if !self.streams.is_open(id) && refuses(&urls).await {
+            if self.is_unreachable(id) || (!self.streams.is_open(id) && refuses(&urls).await) {
                 return Sight::Gone;
             }
         }

@@ -47,8 +47,11 @@ impl StateHome {
             let what = format!("{CURRENT} names {current:?}, which is not a state directory");
             return Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)));
         }
+        check_whole(dir, &current).map_err(failed)?;
+        // First: the others are no leftovers unless this one is good.
+        let state = State::open(&dir.join(&current));
+        let state = state.map_err(|error| failed(io::Error::other(error.0)))?;
         remove_leftovers(&RealVfs, dir, &current).map_err(failed)?;
-        let state = State::open(&dir.join(current))?;
         Ok((Self { dir: dir.to_owned() }, state))
     }
 
@@ -125,6 +128,27 @@ impl Drop for Checkpoint {
     }
 }
 
+/// An error if an empty state would begin in place of one that has lost a file, and delete the rest.
+fn check_whole(dir: &Path, current: &str) -> io::Result<()> {
+    let missing = |path: PathBuf| {
+        Err(io::Error::new(io::ErrorKind::NotFound, format!("{} is missing", path.display())))
+    };
+    let (state, pointer) = (dir.join(current), dir.join(CURRENT));
+    if !state.exists() {
+        if pointer.exists() {
+            return missing(state);
+        }
+        let has_other = RealVfs.list(dir)?.iter().any(|name| name.starts_with("state-"));
+        return if has_other { missing(pointer) } else { Ok(()) };
+    }
+    let is_table = |name: &String| Path::new(name).extension().is_some_and(|it| it == "sst");
+    // RocksDB's own pointer has the same name.
+    if !state.join(CURRENT).exists() && RealVfs.list(&state)?.iter().any(is_table) {
+        return missing(state.join(CURRENT));
+    }
+    Ok(())
+}
+
 /// Removes every state and checkpoint but the current one.
 fn remove_leftovers(vfs: &dyn Vfs, dir: &Path, current: &str) -> io::Result<()> {
     // The process that wrote the pointer may have been killed before it was durable. If the old
@@ -191,6 +215,27 @@ mod tests {
         assert_eq!(value.as_deref(), Some(&[7; 300][..]));
         let folders = std::fs::read_dir(dir.path().join("b")).unwrap().count();
         assert_eq!(folders, 2, "CURRENT and the state it names");
+    }
+
+    #[test]
+    fn a_state_that_has_lost_a_pointer_is_named_and_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, first) = StateHome::open(dir.path()).unwrap();
+        filled(&first, 5, b"kept");
+        let staged = receive(&mut &stream_of(&first)[..], &home.stage().unwrap()).unwrap();
+        home.adopt(&staged).unwrap();
+        let pointers = [dir.path().join(CURRENT), staged.path().join(CURRENT)];
+        drop((first, staged));
+        drop(StateHome::open(dir.path()).unwrap());
+        for pointer in pointers {
+            let content = std::fs::read(&pointer).unwrap();
+            std::fs::remove_file(&pointer).unwrap();
+            let error = StateHome::open(dir.path()).err().unwrap().to_string();
+            assert!(error.ends_with(&format!("{} is missing", pointer.display())), "{error}");
+            std::fs::write(&pointer, content).unwrap();
+            let (_, state) = StateHome::open(dir.path()).unwrap();
+            assert!(state.get(Table::Key, &4_u32.to_be_bytes()).unwrap().is_some());
+        }
     }
 
     #[test]

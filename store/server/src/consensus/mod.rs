@@ -11,6 +11,7 @@ mod log_store;
 mod network;
 mod pipeline;
 pub(crate) mod purge;
+pub(crate) mod reach;
 mod replay;
 mod rollback;
 mod roster;

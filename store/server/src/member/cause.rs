@@ -29,6 +29,19 @@ impl StartError {
         matches!(self.0, Cause::Port(_) | Cause::Identity(IdentityError::Config(_)))
     }
 
+    /// Whether the member's files are to blame: they are damaged, missing or cannot be read.
+    pub fn is_about_files(&self) -> bool {
+        matches!(
+            self.0,
+            Cause::Folder(_)
+                | Cause::Identity(IdentityError::Io(_))
+                | Cause::Wal(_)
+                | Cause::State(_)
+                | Cause::Consensus(_)
+                | Cause::Io(_)
+        )
+    }
+
     /// Whether the member was removed from its cluster: no fault, exit code 0.
     pub fn is_farewell(&self) -> bool {
         match &self.0 {

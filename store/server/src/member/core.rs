@@ -8,11 +8,13 @@ use std::sync::Arc;
 use kijabi_base::panics::Panic;
 use kijabi_base::supervisor;
 use kijabi_base::tasks::{self, Shutdown};
+use kijabi_disk::reach::Reach;
 use kijabi_disk::wal::Wal;
 use tokio::sync::watch;
 
 use super::Parts;
 use super::opened::Opened;
+use crate::backup::PLACE;
 use crate::barrier::{self, Barrier};
 use crate::cluster::{self, Cluster};
 use crate::consensus::{self, Applier, Follow, LogStore};
@@ -81,7 +83,8 @@ impl Core {
         let cluster = Cluster::new(store.clone(), raft.clone(), remote, peers, is_new);
         cluster::run(&cluster, &halt, fatal);
         let streams = Streams::default();
-        let demise = Demise::new(store.route().clone(), streams.clone());
+        let demise =
+            Demise::new(store.route().clone(), streams.clone(), store.config().election_timeout);
         tasks::spawn_until("demise", halt.clone(), demise.clone().watch());
         let peers = PeerPort::new(PeerPortParts {
             identity,
@@ -173,6 +176,8 @@ fn run_store(
     let (transfers, keep) = (opened.network.transfers.clone(), config.snapshot_catch_up_entries);
     let purging = consensus::purge::run(raft.clone(), transfers, applier.watch_snapshots(), keep);
     tasks::spawn_until("purge", halt.clone(), purging);
+    let reach = Reach::in_directory(&opened.data.path().join(PLACE));
+    tasks::spawn_until("log-reach", halt.clone(), consensus::reach::keep(raft.clone(), reach));
     let forgetting = drivers::forget_unused(Arc::clone(hub), opened.wal.clone(), applier.clone());
     tasks::spawn_until("memory", halt.clone(), forgetting);
     drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());

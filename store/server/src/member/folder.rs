@@ -35,7 +35,8 @@ pub(super) enum Found {
 }
 
 /// What a data folder may have besides. For anything else there is a warning, as in etcd.
-const KNOWN: [&str; 6] = [PLACE, STAGING, KEPT, "LOCK", "fixtures", "lost+found"];
+const KNOWN: [&str; 7] =
+    [PLACE, STAGING, KEPT, "member.replaced", "LOCK", "fixtures", "lost+found"];
 
 /// Looks into the data folder.
 pub(super) fn look(config: &Config) -> Result<Found, Cause> {

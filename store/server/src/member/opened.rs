@@ -10,6 +10,7 @@ use std::thread;
 
 use kijabi_base::clock::{self, Instant};
 use kijabi_disk::lock::{DataDir, check_private};
+use kijabi_disk::reach::Reach;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::RealVfs;
@@ -21,6 +22,7 @@ use super::cause::Cause;
 use super::folder;
 use crate::access::Access;
 use crate::apply_hooks::ApplyHooks;
+use crate::backup::PLACE;
 use crate::cluster::remote::Remote;
 use crate::cluster::{force, join};
 use crate::config::{Config, ETCD_VERSION};
@@ -61,7 +63,7 @@ pub(super) struct Opened {
 
 /// Opens what is in the data folder and starts Raft on it.
 pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, Cause> {
-    let dir = data.path().join("member");
+    let dir = data.path().join(PLACE);
     let local = connect::local_address(&config);
     lines::starting(&config, dir.exists(), local);
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
@@ -101,9 +103,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let applier = Applier::new(Arc::clone(&machine), state, home, settings, hooks.clone());
     let log = LogStore::new(wal.clone());
     let is_new = !identity.joined && applied == 0 && log.last_index().is_none();
-    if config.force_new_cluster {
-        force::begin_anew(&wal, &applier, &config, identity.member_id).await?;
-    }
+    check_or_force(&config, (&wal, &wal_dir), &applier, identity).await?;
     let network = Network::new(peers.clone(), Arc::clone(&metrics), log.clone());
     let parts = RaftParts {
         member_id: identity.member_id,
@@ -112,7 +112,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         applier: applier.clone(),
     };
     let raft = consensus::start(crew.spawner(), &config, parts, members).await?;
-    let opened = Opened {
+    Ok(Opened {
         config,
         identity,
         data,
@@ -129,8 +129,22 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         network,
         started,
         is_new,
-    };
-    Ok(opened)
+    })
+}
+
+/// Refuses a log that has lost its end, unless the member is to go on alone with what it has.
+async fn check_or_force(
+    config: &Config,
+    (wal, wal_dir): (&Wal, &Path),
+    applier: &Applier,
+    identity: Identity,
+) -> std::io::Result<()> {
+    let reach = Reach::in_directory(&config.data_dir.join(PLACE));
+    if config.force_new_cluster {
+        reach.forget()?;
+        return force::begin_anew(wal, applier, config, identity.member_id).await;
+    }
+    consensus::reach::check(&reach, (&LogStore::new(wal.clone()), wal_dir), applier)
 }
 
 /// TLS of connections to other members, if there are certificates for it.

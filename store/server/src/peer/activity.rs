@@ -27,6 +27,8 @@ pub(crate) struct Activity {
     links: Arc<Mutex<BTreeMap<u64, Connected>>>,
     /// When it was last logged that a member cannot be reached, and the pause after that.
     complaints: Arc<Mutex<BTreeMap<u64, (Instant, Duration)>>>,
+    /// The first and the last of the failures to connect to a member, since it last answered.
+    failures: Arc<Mutex<BTreeMap<u64, (Instant, Instant)>>>,
     metrics: Arc<Metrics>,
 }
 
@@ -46,12 +48,24 @@ const COMPLAINT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 impl Activity {
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
-        Self { links: Arc::default(), complaints: Arc::default(), metrics }
+        Self {
+            links: Arc::default(),
+            complaints: Arc::default(),
+            failures: Arc::default(),
+            metrics,
+        }
     }
 
     /// Since when there has been a connection to a member at any time; `None` if there is none.
     pub(crate) fn since(&self, member_id: u64) -> Option<Instant> {
         self.links.lock().get(&member_id).map(|connected| connected.since)
+    }
+
+    /// Whether there is no connection to a member, and attempts have failed for `long`, up to now.
+    pub(crate) fn is_unreachable(&self, member_id: u64, long: Duration) -> bool {
+        let failures = self.failures.lock().get(&member_id).copied();
+        self.since(member_id).is_none()
+            && failures.is_some_and(|(first, last)| last - first >= long && last.elapsed() < long)
     }
 
     /// A connection to a member that was just made: it counts until it is dropped.
@@ -80,6 +94,12 @@ impl Activity {
     pub(super) fn failed(&self, member_id: u64, began: Instant, error: &str) {
         let now = clock::now();
         {
+            let mut failures = self.failures.lock();
+            let recent = failures.get(&member_id).filter(|it| began < it.1 + COMPLAINT_INTERVAL);
+            let first = recent.map_or(now, |it| it.0);
+            failures.insert(member_id, (first, now));
+        }
+        {
             let mut complaints = self.complaints.lock();
             let backoff = Backoff { min: COMPLAINT_INTERVAL, max: COMPLAINT_INTERVAL_MAX };
             let pause = match complaints.get(&member_id) {
@@ -98,6 +118,7 @@ impl Activity {
             && !std::mem::replace(&mut connected.answers, true)
         {
             self.complaints.lock().remove(&member_id);
+            self.failures.lock().remove(&member_id);
             lines::peer_active(member_id);
         }
     }

@@ -69,6 +69,11 @@ impl Route {
         voters.iter().filter(connected).count() > voters.len() / 2
     }
 
+    /// Whether attempts to connect to a member have been failing for `long`.
+    pub(crate) fn is_unreachable(&self, member_id: u64, long: std::time::Duration) -> bool {
+        self.peers.activity().is_unreachable(member_id, long)
+    }
+
     /// Raft itself.
     pub(crate) fn raft(&self) -> &Raft {
         &self.raft
