@@ -82,7 +82,7 @@ async fn control_plane(
     let member = tokio::select! {
         // The others may take long to come.
         () = term.wait() => return Ok(()),
-        member = Member::start(config) => member?,
+        member = Member::start(config) => member.map_err(stored::with_remedy)?,
     };
     stored::note(data)?;
     let store_ended = async { member.wait().await.context("the store stopped") };
@@ -201,6 +201,7 @@ async fn worker(
     local: &Arc<TcpListener>,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
+    stored::check_worker(data)?;
     let files = NodeIdentity::new(data);
     let ca_pem = files.ca_pem()?;
     let servers = Servers::new(data, None, &settings.node_name);

@@ -6,24 +6,49 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use kijabi_pki::write_private;
+use kijabi_server::StartError;
 
 use crate::run::up;
+use crate::setup::settings::Settings;
 
 const MARK: &str = "store.begun";
+const REMEDY: &str = "run `kijabi reset` and then `kijabi join`, or on the only control plane \
+                      machine `kijabi recover --from-backup FILE`";
 
 /// An error if the store had data here that is gone.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     let store = data.join(up::STORE_FOLDER);
     ensure!(
         !data.join(MARK).exists() || store.join("member").join("identity").exists(),
-        "the store's data is gone from {}: if it has a disk of its own, mount that; if it is lost, \
-         `kijabi reset` and then `kijabi join` bring this machine back, or `kijabi init \
-         --from-backup` if there is no other one",
+        "the store's data is gone from {} (there is no member/identity): if it has a disk of its \
+         own, mount that; if it is lost, {REMEDY}",
         store.display()
     );
     Ok(())
+}
+
+/// An error if a machine that is to run as a worker has had a store: its settings were cut short.
+pub(crate) fn check_worker(data: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !data.join(MARK).exists() || !data.join(up::STORE_FOLDER).exists(),
+        "{} has no section control-plane, but this machine has a store: correct the file, or run \
+         `kijabi reset` and then `kijabi join`",
+        Settings::path(data).display()
+    );
+    Ok(())
+}
+
+/// Adds what to type to the reason why the member did not start.
+pub(crate) fn with_remedy(error: StartError) -> anyhow::Error {
+    if error.is_farewell() {
+        anyhow!("{error}; to bring this machine back, run `kijabi reset` and then `kijabi join`")
+    } else if error.is_about_files() {
+        anyhow!("{error}; if the store's files are damaged, {REMEDY}")
+    } else {
+        error.into()
+    }
 }
 
 /// Notes that the store has data from now on.

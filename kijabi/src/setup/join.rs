@@ -327,6 +327,12 @@ async fn join_store(
     settings: &mut Settings,
 ) -> anyhow::Result<()> {
     let key = args.machine.certificate_key.as_deref().context("--certificate-key is missing")?;
+    let store = data.join(up::STORE_FOLDER);
+    ensure!(
+        !store.join("member/identity").exists(),
+        "{} has the data of an earlier store member: `kijabi reset` removes it",
+        store.display()
+    );
     let pki = data.join(up::PKI_FOLDER);
     kubeadm::download_certs(client, &pki, &key.parse()?).await?;
     say(format_args!("[join] the control plane's certificates are here"));

@@ -182,6 +182,10 @@ impl Settings {
     /// The resolved data directory and the settings of a machine that must be part of a cluster.
     pub(crate) fn of_machine(data: &Path) -> anyhow::Result<(PathBuf, Self)> {
         let settings = Self::load(data)?.with_context(|| {
+            if data.join("node").exists() {
+                let remedy = "put it back, or run `kijabi reset` and then `kijabi join`";
+                return format!("{} is missing: {remedy}", Self::path(data).display());
+            }
             format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
         })?;
         Ok((data.canonicalize().context("cannot read the data directory")?, settings))
@@ -229,13 +233,18 @@ impl Settings {
     }
 
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let settings: Self = serde_saphyr::from_str(text)?;
+        /// Read first: a newer file has keys that are unknown here.
+        #[derive(Deserialize)]
+        struct Form {
+            version: u32,
+        }
+
+        let Form { version } = serde_saphyr::from_str(text)?;
         ensure!(
-            settings.version == VERSION,
-            "version {} is not known to this build, which reads version {VERSION}",
-            settings.version
+            version == VERSION,
+            "version {version} is not known to this build, which reads version {VERSION}"
         );
-        Ok(settings)
+        Ok(serde_saphyr::from_str(text)?)
     }
 
     /// Writes the settings, whole or not at all.
