@@ -44,6 +44,7 @@ const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let paths = Paths::new(&config.data_dir);
+    crate::format::check(&paths.data)?;
     let server = match &config.server {
         Some(server) => Some(Bound::bind(server).await?.delegating(config.client.clone())),
         None => None,

@@ -17,6 +17,7 @@ mod dra;
 mod error;
 pub mod events;
 pub mod eviction;
+mod format;
 pub mod hollow;
 pub mod image;
 pub mod limits;

@@ -111,7 +111,17 @@ async fn sync(
     let Some(run) = changed_run(pod, is_ready, agent_started, &now) else { return Ok(()) };
     // With the version, a pod that has changed meanwhile is looked at again instead.
     let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
-    let patch = json!({"metadata": metadata, "status": status(pod, &run, shared.node.ip, &now)});
+    let mut status = json!(status(pod, &run, shared.node.ip, &now));
+    // Lists merge by their key, so an address that the node had before must be named.
+    let before = pod.status.as_ref().and_then(|it| it.host_ip.as_ref());
+    if let Some(gone) = before.filter(|before| status["hostIP"] != **before) {
+        for list in ["hostIPs", "podIPs"] {
+            if let Some(list) = status.get_mut(list).and_then(serde_json::Value::as_array_mut) {
+                list.push(json!({"$patch": "delete", "ip": gone}));
+            }
+        }
+    }
+    let patch = json!({"metadata": metadata, "status": status});
     shared.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
 }
 

@@ -5,6 +5,7 @@
 //! containers either (each has a shim), so a restart of containerd is harmless, too.
 
 pub mod config;
+mod databases;
 pub mod external_cni;
 pub mod extra;
 pub(crate) mod log;
@@ -234,6 +235,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
             paths.data.display()
         )));
     }
+    databases::check(&paths.containerd.join("root"))?;
     let log_file = paths.log_file();
     let log = std::fs::OpenOptions::new()
         .create(true)

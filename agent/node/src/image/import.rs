@@ -60,6 +60,7 @@ pub async fn import_from(
     let unpacked = async { unpacker?.wait_with_output().await.ok() };
     let (fed, unpacked, output) = tokio::join!(feed, unpacked, importer.wait_with_output());
     let output = output.map_err(Error::file("ctr"))?;
+    super::durable::sync_soon(socket);
     let failed = |command: &str, said: &[u8]| Error::Command {
         command: command.to_owned(),
         reason: String::from_utf8_lossy(said).trim().to_owned(),

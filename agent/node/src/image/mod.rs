@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod busybox;
+pub(crate) mod durable;
 pub mod import;
 pub(crate) mod keyring;
 pub mod pause;

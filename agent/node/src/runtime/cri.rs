@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -27,6 +28,7 @@ pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
     channel: Channel,
+    socket: Arc<Path>,
 }
 
 /// The path of an endpoint that may be written as the kubelet's: `unix:///run/crio/crio.sock`.
@@ -38,9 +40,10 @@ pub fn socket_path(endpoint: &Path) -> PathBuf {
 impl Cri {
     /// A client of the runtime behind this socket. Connects at the first call.
     pub fn connect(socket: &Path) -> Self {
-        let socket = socket_path(socket);
+        let socket: Arc<Path> = socket_path(socket).into();
+        let target = Arc::clone(&socket);
         let connector = tower::service_fn(move |_: Uri| {
-            let socket = socket.clone();
+            let socket = Arc::clone(&target);
             async move { tokio::net::UnixStream::connect(socket).await.map(TokioIo::new) }
         });
         let channel =
@@ -53,6 +56,7 @@ impl Cri {
             images: ImageServiceClient::new(channel.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             channel,
+            socket,
         }
     }
 
@@ -347,7 +351,11 @@ impl Runtime for Cri {
         };
         let mut client = self.images.clone();
         tokio::select! {
-            answer = call(Duration::MAX, client.pull_image(request)) => Ok(answer?.image_ref),
+            answer = call(Duration::MAX, client.pull_image(request)) => {
+                let image = answer?.image_ref;
+                crate::image::durable::sync_soon(&self.socket);
+                Ok(image)
+            }
             () = progress::stalled(&self.channel) => Err(RuntimeError::Timeout),
         }
     }

@@ -1,0 +1,24 @@
+//! The version of the agent's records: CSI volumes, resource claims, devices and pulled images.
+//!
+//! A directory without the file `format` has version 1. A build that changes a record so that older
+//! ones would misread it writes a higher number there first.
+
+use std::path::Path;
+
+use crate::Error;
+
+const KNOWN: u32 = 1;
+
+/// An error if the records in the agent's directory `data` are newer than this build.
+pub(crate) fn check(data: &Path) -> Result<(), Error> {
+    let file = data.join("format");
+    let found = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
+    match found.filter(|found: &u32| *found > KNOWN) {
+        Some(found) => Err(Error::Config(format!(
+            "{} was written by a newer version of Kijabi (format {found}; this one knows {KNOWN}): \
+             start that version",
+            data.display()
+        ))),
+        None => Ok(()),
+    }
+}
