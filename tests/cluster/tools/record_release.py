@@ -10,6 +10,8 @@ import sys
 import tarfile
 from pathlib import Path
 
+from harness.private_node import private_node
+from harness.records import Plugins
 from harness.released import DATA, LEASE, Master, Member, b64, command_line, served
 from harness.servers import Servers, stop
 
@@ -54,9 +56,16 @@ def record_cluster(servers: Servers, folder: Path) -> None:
     (folder / "machine.yaml").write_text((master.data / "machine.yaml").read_text())
 
 
+def record_agent(folder: Path) -> None:
+    with private_node() as node, Plugins(node, "recorded") as plugins:
+        for name, path in plugins.start_pod().items():
+            (folder / name).write_bytes(path.read_bytes())
+
+
 def main() -> None:
     folder = DATA / sys.argv[1]
     folder.mkdir(parents=True, exist_ok=True)
+    record_agent(folder)
     with Servers() as servers:
         record_store(servers, folder)
         record_cluster(servers, folder)

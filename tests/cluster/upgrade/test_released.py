@@ -1,6 +1,7 @@
 """This build keeps what earlier ones offered and opens what they wrote. See data/README.md."""
 
 import hashlib
+import io
 import json
 import lzma
 import subprocess
@@ -9,6 +10,10 @@ import tarfile
 import pytest
 
 from harness import eventually
+from harness.csi import Message
+from harness.pods import container_status
+from harness.private_node import private_node
+from harness.records import POD, Plugins
 from harness.released import DATA, Master, Member, b64, command_line, served
 from harness.servers import Servers
 
@@ -93,22 +98,93 @@ def crc32c(data):
     return (crc ^ 0xFFFFFFFF).to_bytes(4, "little")
 
 
-@releases
-def test_newer_store_directory_is_refused_unchanged(release, servers):
-    directory = unpacked(release, servers)
+def set_format(directory, version):
+    """Rewrites a store directory's identity with this format, or without one."""
     identity = directory / "member" / "identity"
-    newer = json.dumps(json.loads(identity.read_bytes()[8:]) | {"format": 99}).encode()
-    identity.write_bytes(b"KJS1" + crc32c(newer) + newer)
+    fields = json.loads(identity.read_bytes()[8:]) | {"format": version}
+    text = json.dumps({key: it for key, it in fields.items() if it is not None}, separators=",:").encode()
+    identity.write_bytes(b"KJS1" + crc32c(text) + text)
+
+
+def test_store_directory_of_2053a34_opens(servers):
+    release = DATA / "a474df4/store.json"
+    directory = unpacked(release, servers)
+    set_format(directory, None)
+    assert_has_everything(Member(servers, directory), release)
+
+
+@releases
+def test_agent_records_open(release):
+    """They take the place of a pod's own. Then the agent acts on what they say."""
+    with private_node() as node, Plugins(node, "new") as plugins:
+        paths = plugins.start_pod()
+        old = {name: release.with_name(name).read_bytes() for name in paths}
+        paths["agent-devices.pb"].write_bytes(old["agent-devices.pb"])
+        node.api.exec(POD, "kill 1", check=False)
+        node.api.pods.wait(
+            POD, lambda it: container_status(it)["restartCount"] and container_status(it)["ready"]
+        )
+        assert node.api.exec(POD, "echo $GADGET") == "recorded\n"
+
+        paths["agent-volume.json"].write_bytes(old["agent-volume.json"])
+        claim, uid = paths["agent-claim.json"], json.loads(old["agent-claim.json"])["claim"]["uid"]
+        claim.rename(claim.with_name(uid)).write_bytes(old["agent-claim.json"])
+        node.api.pods.delete(POD)
+        assert eventually(lambda: plugins.calls["NodeUnstageVolume"]).text(1) == "recorded"
+        assert plugins.calls["NodeUnpublishVolume"].text(1) == "recorded"
+        assert Message(plugins.calls["NodeUnprepareResources"][1][0]).text(3) == "recorded"
+        node.api.pods.wait_gone(POD)
+
+        newer = node.directory / "newer"
+        newer.mkdir()
+        (newer / "format").write_text("99\n")
+        assert_refused(newer, "(format 99", ["agent", f"--kubeconfig={node.api.kubeconfig}"])
+
+
+def assert_refused(directory, message, command):
+    """The command fails with this message, and changes no file in `directory`."""
 
     def files():
         return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in directory.rglob("*")}
 
     before = files()
+    command = ["kijabi", *command, f"--data-dir={directory}"]
+    refused = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert refused.returncode != 0 and message in refused.stderr, command
+    assert files() == before, command
+
+
+@releases
+def test_newer_store_directory_is_refused_unchanged(release, servers):
+    directory = unpacked(release, servers)
+    set_format(directory, 99)
     for command in (["store"], ["store", "--force-new-cluster"], ["export", servers.directory / "out"]):
-        command = ["kijabi", *command, f"--data-dir={directory}"]
-        refused = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        assert refused.returncode != 0 and "a newer version of Kijabi (format 99" in refused.stderr
-        assert files() == before
+        assert_refused(directory, "a newer version of Kijabi (format 99", command)
+
+
+@releases
+def test_newer_settings_are_refused_unchanged(release, tmp_path):
+    settings = release.with_name("machine.yaml").read_text()
+    (tmp_path / "machine.yaml").write_text("later: key\n" + settings.replace("version: 1", "version: 99"))
+    join = ["join", "127.0.0.1:1", "--token=123456.1234567890123456"]
+    join.append("--discovery-token-unsafe-skip-ca-verification")
+    for command in (["run"], ["init", "--node-ip=192.168.1.10"], join, ["recover", "--force"]):
+        assert_refused(tmp_path, "version 99 is not known", command)
+
+
+@releases
+def test_newer_cluster_backup_is_refused_unchanged(release, tmp_path):
+    backup, data = tmp_path / "cluster.tar", tmp_path / "data"
+    with tarfile.open(release.with_name("cluster-backup.tar.xz")) as old, tarfile.open(backup, "w") as new:
+        for entry in old:
+            content = old.extractfile(entry).read()
+            is_description = entry.name == "cluster.yaml"
+            new.addfile(entry, io.BytesIO(content.replace(b"version: 1", b"version: 9", is_description)))
+    data.mkdir()
+    assert_refused(data, "in version 9 of its form", ["init", f"--from-backup={backup}"])
+    settings = release.with_name("machine.yaml").read_text()
+    (data / "machine.yaml").write_text(settings.replace("192.168.1.10", "127.0.0.1"))
+    assert_refused(data, "in version 9 of its form", ["recover", "--force", f"--from-backup={backup}"])
 
 
 @releases
