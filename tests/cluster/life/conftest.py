@@ -1,0 +1,15 @@
+"""These tests make machines of their own."""
+
+import random
+
+import pytest
+
+from harness.machines import Lan
+from life.cluster import Cluster
+
+
+@pytest.fixture
+def cluster():
+    """One that has no machine yet, and whose commands are not interrupted."""
+    with Lan() as lan:
+        yield Cluster(lan, random.Random(0), interruptions=0)

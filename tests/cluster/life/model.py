@@ -1,0 +1,76 @@
+"""A cluster's life, drawn from a seed: its first machines, the steps, and every choice within them."""
+
+import os
+import random
+import shutil
+import tempfile
+
+from harness.machines import Lan
+
+from . import checks, damage, recoveries, steps
+from .cluster import Cluster
+
+STEPS = {
+    step.__name__: step
+    for step in (
+        steps.join,
+        steps.reset,
+        steps.lose_power,
+        steps.blackout,
+        steps.replace,
+        steps.move_worker,
+        steps.move_master,
+        steps.roll_back,
+        damage.lose_file,
+        steps.delete_node,
+        recoveries.back_up,
+        recoveries.restore,
+        recoveries.restore_elsewhere,
+        recoveries.lose_quorum,
+        steps.upgrade,
+        steps.partition,
+        steps.one_way_partition,
+        steps.firewall_on_leader,
+        steps.dead_webhook,
+    )
+}
+LENGTH = 4
+OLDER = "KIJABI_OLDER_BINARY"
+
+
+def draw(seed, length=LENGTH):
+    return random.Random(f"steps {seed}").choices(list(STEPS), k=length)
+
+
+def live(seed, names):
+    """Runs these steps with the seed's choices. A failure names the command that runs them again."""
+    older = os.environ.get(OLDER) if "upgrade" in names else None
+    replay = f"scripts/cluster-tests.sh tool life {seed} --steps {','.join(names)}"
+    replay = f"{OLDER}={older} {replay}" if older else replay
+    print(f"== {replay}", flush=True)
+    with Lan() as lan:
+        cluster = Cluster(lan, random.Random(seed), older)
+        try:
+            # An older build may lack the commands that other steps use.
+            run(cluster, seed, sorted(names, key=lambda name: bool(older) and name != "upgrade"))
+        except Exception as error:
+            logs = tempfile.mkdtemp(prefix=f"kijabi-life-{seed}-")
+            for machine in lan.machines:
+                shutil.copy(machine.log, f"{logs}/{machine}-{machine.number}.log")
+            raise AssertionError(f"{error}\nlogs: {logs}\nreplay: {replay}") from error
+
+
+def run(cluster, seed, names):
+    masters, workers = cluster.rng.choice([1, 1, 1, 2, 3, 3, 4, 5]), cluster.rng.choice([0, 1, 1, 2])
+    cluster.found()
+    for as_master in [True] * (masters - 1) + [False] * workers:
+        cluster.join(cluster.new_machine(), as_master)
+    checks.check(cluster)
+    for number, name in enumerate(names):
+        cluster.say(f"-- {name}")
+        cluster.rng = random.Random(f"{seed} {number}")
+        STEPS[name](cluster)
+        checks.check(cluster)
+        cluster.remedies.clear()
+    steps.need(cluster)
+    cluster.say(f"passed with {cluster.load.tried} writes tried")

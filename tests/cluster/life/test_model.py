@@ -1,0 +1,12 @@
+"""The gate's share of the model of a cluster's life. `make prove` runs many seeds; see tools/life.py."""
+
+from life import model
+
+
+def test_a_master_is_replaced_and_the_quorum_lost():
+    model.live(5, ["replace", "lose_quorum"])
+
+
+def test_two_hundred_seeds_draw_every_step():
+    drawn = [model.draw(seed) for seed in range(200)]
+    assert {name for names in drawn for name in names} == set(model.STEPS)
