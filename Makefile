@@ -1,7 +1,7 @@
 # Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing from Debian.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
-.PHONY: up down lab dist test test-vm prove lint bench microbench
+.PHONY: up down lab dist test test-vm prove fuzz lint bench microbench
 .DEFAULT_GOAL := up
 
 # Where `make up` keeps its cluster.
@@ -28,6 +28,9 @@ test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SC
 
 prove: ## three members under load and faults, 30 seeds: about a quarter of an hour
 	@scripts/prove.sh
+
+fuzz: ## the parsers under libFuzzer, five minutes each (FUZZ="60 cel yaml" narrows it)
+	@scripts/fuzz.sh $(FUZZ)
 
 lint: ## formatting, clippy, docs, dependency policy; changes nothing
 	@scripts/lint.sh

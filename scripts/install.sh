@@ -5,6 +5,7 @@ set -euo pipefail
 declare -A packages=(
     [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server"
     [figures]="iperf3 dnsperf"
+    [fuzz]="libfuzzer-19-dev"
     [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl kubernetes-client"

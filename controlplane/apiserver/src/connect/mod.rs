@@ -9,7 +9,7 @@ mod links;
 mod options;
 mod proxy;
 mod session;
-mod spdy;
+pub mod spdy;
 pub(crate) mod websocket;
 
 use std::sync::Arc;

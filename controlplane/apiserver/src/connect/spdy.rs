@@ -25,7 +25,8 @@ pub(super) struct Encoder {
 
 /// What a server says.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Event {
+#[allow(missing_docs)]
+pub enum Event {
     /// Data of a stream, maybe the last.
     Data { stream: u32, bytes: Bytes, is_last: bool },
     /// A stream was given up.
@@ -80,19 +81,20 @@ pub(super) fn data(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
 
 /// Reads the frames of a server.
 #[derive(Debug)]
-pub(super) struct Decoder<R> {
+pub struct Decoder<R> {
     reader: R,
     /// The data frame that is being read: its stream, the bytes that are missing, whether it is the last.
     open: Option<(u32, usize, bool)>,
 }
 
 impl<R: AsyncRead + Unpin> Decoder<R> {
-    pub(super) fn new(reader: R) -> Self {
+    /// Reads from the start of a connection.
+    pub fn new(reader: R) -> Self {
         Self { reader, open: None }
     }
 
     /// What is said next; an error also if the connection ends.
-    pub(super) async fn next(&mut self) -> std::io::Result<Event> {
+    pub async fn next(&mut self) -> std::io::Result<Event> {
         loop {
             if let Some((stream, missing, is_last)) = self.open.take() {
                 return self.piece(stream, missing, is_last).await;

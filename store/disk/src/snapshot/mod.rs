@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kijabi_machine::state::StateError;
 
-pub use stream::{StreamError, receive, send};
+pub use stream::{StreamError, receive, send, verify};
 
 use crate::small;
 use crate::state::State;

@@ -107,8 +107,7 @@ pub fn receive(reader: &mut dyn Read, path: &Path) -> Result<State, StreamError>
 }
 
 /// Checks a whole stream without keeping it.
-#[cfg(test)]
-pub(crate) fn verify(reader: &mut dyn Read) -> Result<(), StreamError> {
+pub fn verify(reader: &mut dyn Read) -> Result<(), StreamError> {
     read(reader, &mut |_| Ok(()))
 }
 
