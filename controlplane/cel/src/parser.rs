@@ -15,6 +15,8 @@ const LETTERS_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 250;
 /// Nodes of a tree: macros may stand for more than they say.
 const SIZE_MAX: usize = 200_000;
+/// Kubernetes does not turn on CEL's names in backquotes.
+const UNSUPPORTED_QUOTE: &str = "unsupported syntax: '`'";
 
 /// Words that name nothing.
 pub(super) const RESERVED: [&str; 17] = [
@@ -266,7 +268,10 @@ impl Parser<'_> {
         let token = self.token(0);
         let name = match token.kind {
             TokenKind::Name => self.letters(token),
-            TokenKind::Quoted => self.letters(token).trim_matches('`').into(),
+            TokenKind::Quoted => {
+                self.issues.add(token.start, UNSUPPORTED_QUOTE);
+                self.letters(token)
+            }
             TokenKind::True | TokenKind::False | TokenKind::Null => {
                 self.syntax(&format!("mismatched input {} expecting IDENTIFIER", self.shown()));
                 return of;
@@ -434,12 +439,15 @@ impl Parser<'_> {
                 self.syntax(&format!("mismatched input {} expecting {wanted}", self.shown()));
                 break;
             }
+            if token.kind == TokenKind::Quoted {
+                self.issues.add(token.start, UNSUPPORTED_QUOTE);
+            }
             let name = self.letters(token);
             self.take();
             let at = self.token(0).start;
             self.expect(TokenKind::Colon);
             let value = self.expression();
-            fields.push(Field { at, name: name.trim_matches('`').into(), value, is_optional });
+            fields.push(Field { at, name: name.into(), value, is_optional });
             if !self.take_if(TokenKind::Comma) {
                 break;
             }

@@ -96,6 +96,21 @@ fn operators_and_literals() {
     );
 }
 
+/// Found with cel-spec's conformance tests; the answers are those of kube-apiserver 1.34.3.
+#[test]
+fn what_the_conformance_tests_found() {
+    all_true(
+        "
+        'ta©o©αT'.lastIndexOf('©', 3) == 2 && 'ta©o©αT'.lastIndexOf('©', 4) == 4
+        string(timestamp('9999-12-31T23:59:59.999999999Z')) == '9999-12-31T23:59:59.999999999Z'
+        '%e'.format([double('NaN')]) == '   NaN'
+        timestamp('9999-12-31T23:59:59Z') > self.at && timestamp('0001-01-01T00:00:00Z').getFullYear() == 1
+        ",
+    );
+    all_true("'%.65535e'.format([1.0]).startsWith('1.0')");
+    assert!(evaluated("has(self.labels.`a/b`)").unwrap_err().contains("unsupported syntax: '`'"));
+}
+
 #[test]
 fn conversions_and_times() {
     all_true(

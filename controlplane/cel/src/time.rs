@@ -5,13 +5,15 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Timestamp};
 
 use super::meter::Fault;
 
 const NANOS: i128 = 1_000_000_000;
+/// Times are computed from here, because jiff's timestamps end a day before the year 9999 does.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The seconds of the years 1 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
@@ -59,9 +61,8 @@ impl Moment {
             small(17)?,
             nano,
         );
-        let zone = TimeZone::fixed(Offset::from_seconds(ahead).ok()?);
-        let at = zone.to_timestamp(date.ok()?).ok()?;
-        Some(Self { ahead, ..Self::at(at.as_nanosecond()).ok()? })
+        let nanos = date.ok()?.duration_since(EPOCH).as_nanos() - i128::from(ahead) * NANOS;
+        Some(Self { ahead, ..Self::at(nanos).ok()? })
     }
 
     /// The time so many seconds after 1970.
@@ -94,13 +95,15 @@ impl Moment {
     }
 
     pub(super) fn since(self, other: Self) -> Result<i64, Fault> {
-        i64::try_from(self.nanos() - other.nanos()).map_err(|_| Fault::new("duration overflow"))
+        i64::try_from(self.nanos() - other.nanos()).map_err(|_| Fault::new("integer overflow"))
     }
 
     /// The clock's time in a zone.
     fn civil(self, zone: TimeZone) -> Option<DateTime> {
-        let at = Timestamp::new(self.second, self.nano).ok()?;
-        Some(at.to_zoned(zone).datetime())
+        let offset = zone.to_offset(Timestamp::from_second(self.second).unwrap_or(Timestamp::MAX));
+        EPOCH
+            .checked_add(SignedDuration::new(self.second + i64::from(offset.seconds()), self.nano))
+            .ok()
     }
 
     /// A field of the time by the name of the function that asks for it.

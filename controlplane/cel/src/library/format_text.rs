@@ -207,8 +207,11 @@ fn fixed(number: f64, digits: usize) -> String {
 /// A number with its exponent raised.
 fn scientific(number: f64, digits: usize) -> String {
     if let Some(odd) = odd(number) {
-        return odd;
+        // cel-go passes the precision on as a width.
+        return format!("{odd:>digits$}");
     }
+    // The standard library panics if there are more digits in all than `u16` counts.
+    let digits = digits.min(usize::from(u16::MAX) - 1);
     let plain = format!("{number:.digits$e}");
     let (digits, exponent) = plain.split_once('e').unwrap_or((&plain, "0"));
     let raised = |digit: char| match digit {

@@ -134,7 +134,7 @@ fn sum<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
             (Some(Value::Double(one)), Value::Double(more)) => Value::Double(one + more),
             (Some(Value::Duration(one)), Value::Duration(more)) => {
                 let sum = one.checked_add(more);
-                Value::Duration(sum.ok_or_else(|| Fault::new("duration overflow"))?)
+                Value::Duration(sum.ok_or_else(|| Fault::new("integer overflow"))?)
             }
             _ => return Err(Fault::no_overload()),
         });

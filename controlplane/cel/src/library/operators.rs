@@ -153,7 +153,6 @@ fn fits<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
 
 const INT: &str = "integer overflow";
 const UINT: &str = "unsigned integer overflow";
-const DURATION: &str = "duration overflow";
 
 /// `add` on what [`TABLE`] says of it, and on nothing else.
 fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
@@ -165,7 +164,7 @@ fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one + other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_add(*other).map(Value::Duration), DURATION)
+            fits(one.checked_add(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos))
         | (Value::Duration(nanos), Value::Timestamp(at)) => {
@@ -205,7 +204,7 @@ fn subtract<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one - other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_sub(*other).map(Value::Duration), DURATION)
+            fits(one.checked_sub(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos)) => {
             at.plus(-i128::from(*nanos)).map(Value::Timestamp)
@@ -255,7 +254,7 @@ fn negate<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
         [Value::Int(value)] => fits(value.checked_neg().map(Value::Int), INT),
         [Value::Double(value)] => Ok(Value::Double(-value)),
-        [Value::Duration(value)] => fits(value.checked_neg().map(Value::Duration), DURATION),
+        [Value::Duration(value)] => fits(value.checked_neg().map(Value::Duration), INT),
         _ => Err(Fault::no_overload()),
     }
 }

@@ -165,8 +165,8 @@ fn index_of<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let found = if is_last {
         // The last place may be the start of what is looked for.
         let end = (byte_of(from) + part.len()).min(text.len());
-        let end = (end..=text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-        text[..end].rfind(&**part).filter(|at| *at <= byte_of(from))
+        let end = (0..=end).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
+        text[..end].rfind(&**part)
     } else {
         let start = byte_of(from);
         text[start..].find(&**part).map(|at| at + start)
