@@ -187,7 +187,7 @@ impl Repeats {
 /// Adds one to the generation when `spec` changed, else keeps the old one.
 pub fn bump_generation_if(changed: bool, object: &mut Value, old: &Value) {
     let generation = old.get_or_null("metadata").int("generation");
-    let next = if changed { generation + 1 } else { generation };
+    let next = generation.saturating_add(changed.into());
     if next == 0 {
         object.child("metadata").drop_field("generation");
     } else {

@@ -253,7 +253,7 @@ fn mark_as_deleting(object: &mut Value) {
 
 fn raise_generation(object: &mut Value) {
     if let Some(generation) = object["metadata"]["generation"].as_i64().filter(|one| *one > 0) {
-        objectmeta::set(object, "generation", (generation + 1).into());
+        objectmeta::set(object, "generation", generation.saturating_add(1).into());
     }
 }
 

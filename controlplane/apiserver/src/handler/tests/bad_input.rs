@@ -166,3 +166,12 @@ async fn paths_that_are_not_there_and_methods_they_do_not_have() {
     let html = api.ask(Method::GET, CONFIG_MAPS, JSON, "text/html", Bytes::new()).await;
     assert_eq!(html.code, 406);
 }
+
+#[tokio::test]
+async fn the_largest_generation_does_not_overflow() {
+    let api = Api::start().await;
+    let metadata = json!({"name": "a", "generation": i64::MAX, "finalizers": ["example.com/f"]});
+    assert_eq!(api.post(CONFIG_MAPS, json!({"metadata": metadata})).await.code, 201);
+    let deleted = api.delete(&format!("{CONFIG_MAPS}/a")).await;
+    assert_eq!(deleted.body["metadata"]["generation"], i64::MAX, "{}", deleted.text);
+}
