@@ -3,4 +3,5 @@
 pub mod conversation;
 pub mod gather;
 pub mod http;
+pub mod shares;
 pub mod tls;

@@ -88,8 +88,10 @@ pub const BOOTSTRAP_WRITES: usize = 256;
 /// How often the charges of a namespace are written anew when others change its quotas meanwhile.
 pub const QUOTA_TRIES_MAX: usize = 64;
 /// Conversations with pods at one time, such as those of `kubectl exec`; each is a connection to a client
-/// and one to a node.
-pub const STREAMS_MAX: usize = 4_096;
+/// and one to a node. The pods of one namespace get at most half of them.
+pub const STREAMS_MAX: usize = 8_192;
+/// Watches at one time, of which a user gets at most half. `system:masters` is not counted.
+pub const WATCHES_MAX: usize = 262_144;
 /// Largest message that a WebSocket client may send in such a conversation.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Longest tag of a page whose links are changed.

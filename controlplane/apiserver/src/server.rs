@@ -20,11 +20,12 @@ use kijabi_common::panics;
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
 use kijabi_net::conversation::Heard;
+use kijabi_net::shares::{self, Shares};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
 use crate::audit::ClientAddress;
@@ -33,8 +34,8 @@ use crate::exchange::Response;
 use crate::filters::Filters;
 use crate::tls::{PeerIdentity, ServerTls};
 
-/// Most connections at a time; more wait to be accepted.
-const CONNECTIONS_MAX: usize = 16_384;
+/// Most connections at a time, if as many files may be open. One host gets at most half of them.
+const CONNECTIONS_MAX: usize = 32_768;
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take for a request's headers.
@@ -74,18 +75,26 @@ pub(crate) async fn run(
     filters: Arc<Filters>,
     shutdown: Shutdown,
 ) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let files = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
+    let room = Shares::new(CONNECTIONS_MAX.min(files));
+    let mut warned = None;
     let connections = Connections { tls, filters, shutdown: shutdown.clone() };
     let mut open = tokio::task::JoinSet::new();
     loop {
         while open.try_join_next().is_some() {}
-        let place = room.clone().acquire_owned().await.expect("the semaphore is never closed");
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.wait() => break,
         };
         match accepted {
             Ok((stream, peer)) => {
+                let host = shares::host(peer.ip());
+                let Some(place) = room.take(host) else {
+                    if warned.replace(host) != Some(host) {
+                        tracing::warn!(%host, "a host has too many connections; closing its new ones");
+                    }
+                    continue;
+                };
                 let connections = connections.clone();
                 open.spawn(async move {
                     let _place = place;

@@ -12,6 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::conversation::Heard;
+use kijabi_net::shares::Shares;
 use kijabi_net::tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,14 +21,14 @@ use tokio_rustls::TlsAcceptor;
 use crate::certificates::Certificates;
 use crate::forward::{Forwarder, Origin};
 use crate::limits::{CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_MAX, STREAMS_MAX};
-use crate::places::Places;
+use crate::places::Place;
 
 /// What each connection needs.
 #[derive(Clone)]
 pub(crate) struct Server {
     forwarder: Arc<Forwarder>,
     tls: TlsAcceptor,
-    places: Arc<Places>,
+    places: Arc<Shares<std::net::IpAddr>>,
     shutdown: Shutdown,
 }
 
@@ -43,7 +44,7 @@ impl Server {
         Self {
             forwarder,
             tls: Arc::new(config).into(),
-            places: Places::new(CONNECTIONS_MAX),
+            places: Shares::new(CONNECTIONS_MAX),
             shutdown,
         }
     }
@@ -73,7 +74,7 @@ impl Server {
                 continue;
             };
             let client = client.ip().to_canonical();
-            let Some(place) = self.places.take(client) else { continue };
+            let Some(place) = Place::take(&self.places, client) else { continue };
             let (server, from) = (self.clone(), Origin { client, port, is_tls, place });
             // The connection ends by itself after the shutdown, once its requests are answered.
             tasks::spawn_isolated("ingress-connection", Shutdown::new(), async move {

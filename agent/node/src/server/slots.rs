@@ -5,45 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kijabi_net::shares::Shares;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{SERVER_ANONYMOUS_MAX, SERVER_CONNECTIONS_MAX, SERVER_STREAMS_MAX};
 
-/// Slots of which nobody gets more than remain free: the first holder at most a half, the next a
-/// quarter, and so on.
-struct Shares {
-    total: usize,
-    used: Mutex<BTreeMap<String, usize>>,
-}
-
-/// One slot, returned when it is dropped.
-pub(super) struct Slot(Arc<Shares>, String);
-
-impl Shares {
-    fn new(total: usize) -> Arc<Self> {
-        Arc::new(Self { total, used: Mutex::default() })
-    }
-
-    fn take(self: &Arc<Self>, holder: String) -> Option<Slot> {
-        let mut used = self.used.lock();
-        let own = used.get(&holder).copied().unwrap_or(0);
-        if own + used.values().sum::<usize>() >= self.total {
-            return None;
-        }
-        used.insert(holder.clone(), own + 1);
-        Some(Slot(self.clone(), holder))
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        let mut used = self.0.used.lock();
-        if let Some(own @ 2..) = used.remove(&self.1) {
-            used.insert(std::mem::take(&mut self.1), own - 1);
-        }
-    }
-}
+/// A slot of a source address or of a namespace.
+pub(super) type Slot = kijabi_net::shares::Slot<String>;
 
 /// The connections and streams of a server.
 pub(super) struct Slots {
@@ -51,9 +20,9 @@ pub(super) struct Slots {
     anonymous: Mutex<BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>>,
     accepted: AtomicU64,
     /// The other connections, by source.
-    authorized: Arc<Shares>,
+    authorized: Arc<Shares<String>>,
     /// Logs, commands and forwarded ports, by the pod's namespace.
-    streams: Arc<Shares>,
+    streams: Arc<Shares<String>>,
 }
 
 impl Slots {
@@ -130,18 +99,6 @@ impl Drop for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_holder_leaves_room_for_the_next() {
-        let shares = Shares::new(16);
-        let take = |holder: &str| -> Vec<Slot> {
-            (0..20).filter_map(|_| shares.take(holder.to_owned())).collect()
-        };
-        let held = ["a", "b", "c", "d", "e", "f"].map(take);
-        assert_eq!(held.each_ref().map(Vec::len), [8, 4, 2, 1, 1, 0]);
-        drop(held);
-        assert!(shares.used.lock().is_empty());
-    }
 
     #[test]
     fn anonymous_connections_push_out_only_their_own() {

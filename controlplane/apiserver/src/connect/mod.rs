@@ -20,8 +20,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kijabi_common::tasks;
 use kijabi_meta::kind::KindRef;
+use kijabi_net::shares::{Shares, Slot};
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::admission::{Attributes, Chain, Operation};
 use crate::authz::Authorizer;
@@ -48,7 +48,7 @@ pub struct Connections {
     nodes: Nodes,
     admission: Chain,
     authorizer: Authorizer,
-    room: Arc<Semaphore>,
+    room: Arc<Shares<String>>,
 }
 
 /// A request for another protocol, with all that the answer depends on.
@@ -58,7 +58,7 @@ struct UpgradeRequest {
     agent: Agent,
     /// Path and query of the request to the agent.
     target: String,
-    room: OwnedSemaphorePermit,
+    room: Slot<String>,
 }
 
 impl Connections {
@@ -69,7 +69,7 @@ impl Connections {
         admission: Chain,
         authorizer: Authorizer,
     ) -> Self {
-        let room = Arc::new(Semaphore::new(STREAMS_MAX));
+        let room = Shares::new(STREAMS_MAX);
         Self { registry, nodes, admission, authorizer, room }
     }
 
@@ -126,7 +126,7 @@ impl Connections {
         let agent = self.nodes.agent(node).await?;
         let client = upgrade.filter(|_| headers.contains_key(header::UPGRADE));
         let client = client.ok_or_else(|| ApiError::bad_request("Upgrade request required"))?;
-        let room = self.room.clone().try_acquire_owned().map_err(|_| {
+        let room = self.room.take(namespace.clone()).ok_or_else(|| {
             ApiError::too_many_requests("too many connections to pods, please try again later", 1)
         })?;
         let target = format!("{path}?{}", options::for_node(&options));

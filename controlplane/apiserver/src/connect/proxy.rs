@@ -95,9 +95,9 @@ impl Connections {
             }
         };
         match upgrade.filter(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(client) => match self.room.clone().try_acquire_owned() {
-                Ok(room) => forward::join(client, answer, self.registry.shutdown(), room),
-                Err(_) => exchange::error(&ApiError::too_many_requests(
+            Some(client) => match self.room.take(info.namespace.clone()) {
+                Some(room) => forward::join(client, answer, self.registry.shutdown(), room),
+                None => exchange::error(&ApiError::too_many_requests(
                     "too many connections to pods, please try again later",
                     1,
                 )),

@@ -69,6 +69,7 @@ struct Inner {
     bearers: Option<Arc<Bearers>>,
     authorizer: Option<Authorizer>,
     usage: Option<Usage>,
+    watches: Arc<kijabi_net::shares::Shares<String>>,
 }
 
 /// One request on its way: what it is about and how it wants its answer.
@@ -89,7 +90,8 @@ struct Call {
 impl Handlers {
     /// Handlers on a registry, with an admission chain.
     pub fn new(registry: Arc<Registry>, admission: Chain) -> Self {
-        Self(Arc::new(Inner { registry, admission, bearers: None, authorizer: None, usage: None }))
+        let (bearers, authorizer, watches) = (None, None, watch::slots());
+        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage: None, watches }))
     }
 
     /// The same, with service-account tokens to be had, questions about rights answered, and figures of
@@ -102,8 +104,8 @@ impl Handlers {
         usage: Usage,
     ) -> Self {
         let (bearers, authorizer) = (Some(bearers), Some(authorizer));
-        let usage = Some(usage);
-        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage }))
+        let (usage, watches) = (Some(usage), watch::slots());
+        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage, watches }))
     }
 
     fn bearers(&self) -> Option<&Bearers> {

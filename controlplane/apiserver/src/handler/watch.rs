@@ -4,11 +4,14 @@
 //! written. A newcomer's trap: no version means "consistent, then changes"; 0 means "whatever the
 //! cache has, then changes"; any other means "only changes after it".
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use http::{HeaderValue, StatusCode, header};
 use kijabi_common::{clock, rng};
 use kijabi_meta::selector::FieldTerm;
+use kijabi_net::shares::{Shares, Slot};
 
 use super::options::ListOptions;
 use super::watch_frame::EventWriter;
@@ -17,15 +20,33 @@ use super::{Call, Handlers};
 use crate::body;
 use crate::cache::{Start, WatchCache};
 use crate::exchange::Response;
-use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
+use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN, WATCHES_MAX};
 use crate::negotiate::{Format, Shape};
 use crate::status::ApiError;
 use crate::storage::Revision;
+use crate::user::{MASTERS, SERVICE_ACCOUNT_PREFIX, User};
 
 const STREAM_FORMATS: &[&str] =
     &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
+pub(super) fn slots() -> Arc<Shares<String>> {
+    Shares::new(WATCHES_MAX)
+}
+
 impl Handlers {
+    /// The service accounts of a namespace count as one user, because its owner can create more.
+    fn watch_slot(&self, user: &User) -> Result<Option<Slot<String>>, ApiError> {
+        if user.is_in(MASTERS) {
+            return Ok(None);
+        }
+        let holder = match user.service_account() {
+            Some((namespace, _)) => format!("{SERVICE_ACCOUNT_PREFIX}{namespace}"),
+            None => user.name.clone(),
+        };
+        let refused = || ApiError::too_many_requests("too many open watches for this user", 5);
+        self.0.watches.take(holder).map(Some).ok_or_else(refused)
+    }
+
     pub(super) async fn watch(&self, call: &Call) -> Result<Response, ApiError> {
         let mut options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, true)?;
         // The name that was authorized, be it of the path (`/watch/pods/p`) or of the selector,
@@ -38,6 +59,7 @@ impl Handlers {
             });
         }
         let content_type = content_type(call)?;
+        let slot = self.watch_slot(&call.user)?;
         let cache = self.registry().cache(&call.kind)?;
         let start = start(&cache, &options).await?;
         let watcher = cache.watch(start, options.selection.clone())?;
@@ -51,7 +73,10 @@ impl Handlers {
             .with_converted_fields(options.converted_fields)
             .with_bookmarks(options.bookmarks)
             .with_initial_end(marks_initial_end);
-        let mut response = http::Response::new(body::stream(stream.into_bytes()));
+        let pieces = stream.into_bytes().inspect(move |_| {
+            let _held = &slot;
+        });
+        let mut response = http::Response::new(body::stream(pieces));
         *response.status_mut() = StatusCode::OK;
         let content_type = HeaderValue::from_static(content_type);
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);

@@ -182,3 +182,14 @@ async fn every_watcher_sees_the_same_order() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_user_with_its_share_of_watches_is_refused_until_one_ends() {
+    let (api, target) = (Api::start().await, format!("{CONFIG_MAPS}?watch=1"));
+    let open = api.watch(&target).await;
+    let _rest: Vec<_> =
+        std::iter::from_fn(|| api.handlers.0.watches.take("tester".into())).collect();
+    assert_eq!(api.get(&target).await.code, 429);
+    drop(open);
+    api.watch(&target).await;
+}
