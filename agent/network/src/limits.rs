@@ -20,3 +20,9 @@ pub const DNS_CACHED_MAX: usize = 8_192;
 pub const DNS_CACHED_BYTES: usize = 2_048;
 /// Longest time for which one is kept (CoreDNS' in a cluster of kubeadm).
 pub const DNS_CACHED_SECONDS: u32 = 30;
+/// Entries in the service proxy's table for one namespace; `proxy/budget.rs` counts them.
+pub const NAMESPACE_SERVICE_ENTRIES_MAX: usize = 400_000;
+/// Pairs of a peer and a port that NetworkPolicies allow, summed over one namespace's pods on a node.
+pub const NAMESPACE_POLICY_RULES_MAX: usize = 50_000;
+/// Addresses of one Node on which the cluster's ports are reserved; each is an entry for each port.
+pub const NODE_ADDRESSES_MAX: usize = 1_024;

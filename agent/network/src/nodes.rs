@@ -80,7 +80,8 @@ impl SeenNode {
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.status.addresses.iter().filter_map(|it| it.address.parse().ok())
+        let parsed = self.status.addresses.iter().filter_map(|it| it.address.parse().ok());
+        parsed.take(crate::limits::NODE_ADDRESSES_MAX)
     }
 
     pub(crate) fn has_taint(&self, key: &str) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use kijabi_client::events::{EventApi, Recorder};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_network::balancers::Balancers;
 use kijabi_network::bridge::{self, Bridge};
@@ -49,9 +50,11 @@ impl Network<'_> {
         if let Some(pods) = own {
             self.start_pod_network(pods, cluster, standbys).await?;
         }
+        let (client, name) = (config.client.clone(), config.node_name.clone());
+        let events = Recorder::spawn(client, "kube-proxy", name, EventApi::Core, shutdown.clone());
         if let Some(isolation) = shared.isolation.clone() {
-            let enforcing =
-                isolation.run(config.client.clone(), host.network.clone(), shutdown.clone());
+            let (client, monitor) = (config.client.clone(), host.network.clone());
+            let enforcing = isolation.run(client, monitor, events.clone(), shutdown.clone());
             tasks::spawn("network-policies", enforcing);
         }
         let (node, device) = (config.node_name.clone(), names.balancers());
@@ -76,6 +79,7 @@ impl Network<'_> {
             dns_standbys,
             health_port: config.proxy_health_port,
             reserved: host.reserved_ports.clone(),
+            events,
             monitor: host.network.clone(),
             control: Arc::default(),
         };

@@ -27,6 +27,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher;
@@ -36,6 +37,7 @@ use tokio::sync::{Notify, watch};
 use self::plan::{Rules, World, plan};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
+use crate::limits::NAMESPACE_POLICY_RULES_MAX;
 use crate::netlink::IPV4;
 use crate::nft::nft;
 use crate::proxy::kernel::filter_bridges;
@@ -136,6 +138,7 @@ impl Isolation {
         self: Arc<Self>,
         client: kube::Client,
         monitor: Arc<Monitor>,
+        events: Recorder,
         shutdown: Shutdown,
     ) {
         let (this, api) = (self.clone(), kube::Api::all(client.clone()));
@@ -144,7 +147,7 @@ impl Isolation {
         spawn_watch("agent-networkpolicies", api, config, cache, shutdown.clone());
         tokio::select! {
             () = shutdown.wait() => {}
-            () = self.keep_table(&client, &monitor, &shutdown) => {}
+            () = self.keep_table(&client, &monitor, &events, &shutdown) => {}
         }
     }
 
@@ -152,6 +155,7 @@ impl Isolation {
         self: &Arc<Self>,
         client: &kube::Client,
         monitor: &Monitor,
+        events: &Recorder,
         shutdown: &Shutdown,
     ) {
         self.policies.wait_synced().await;
@@ -173,6 +177,7 @@ impl Isolation {
             }
             let this = self.clone();
             let Ok(wanted) = tasks::blocking(move || this.rules(policies)).await else { return };
+            self.report_over_budget(rules.as_ref(), &wanted, events);
             let mut due = anew;
             match self.write(rules.take(), &wanted, &mut leftovers, &mut table).await {
                 Ok(()) => {
@@ -198,6 +203,22 @@ impl Isolation {
                     rules = None;
                 }
             }
+        }
+    }
+
+    /// Tells the owners of policies that have just ceased to fit.
+    fn report_over_budget(&self, old: Option<&Rules>, new: &Rules, events: &Recorder) {
+        let keys = new
+            .over_budget
+            .iter()
+            .filter(|it| old.is_none_or(|old| !old.over_budget.contains(*it)));
+        for policy in keys.filter_map(|key| self.policies.get(key)) {
+            let why = format!(
+                "some of its rules allow nothing on node {}: the pods of its namespace there need more \
+                 than {NAMESPACE_POLICY_RULES_MAX} pairs of a peer and a port",
+                self.node
+            );
+            events.note(&*policy, EventType::Warning, "TooManyRules", "Enforce", why);
         }
     }
 

@@ -1,8 +1,8 @@
 //! From policies and pods to what the kernel is told about this node's pods.
 //!
 //! Owns: what a NetworkPolicy means. Pure. Everything here becomes text for `nft`, so only parsed
-//! addresses, numbers and digests get in. What a policy allows is never multiplied out: peers and ports
-//! stand in chains of their own, so the rules are as long as the policies are.
+//! addresses, numbers and digests get in. Pods multiply with peers and ports, so each namespace has a
+//! budget; a rule that does not fit allows nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,12 +14,14 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kijabi_client::Key;
 use kube::core::{Selector, SelectorExt as _};
 use sha2::{Digest as _, Sha256};
 
 use super::seen::{Member, protocol};
 use crate::cidr;
 use crate::dns::STANDBY_PORT;
+use crate::limits::NAMESPACE_POLICY_RULES_MAX;
 
 /// Which way a connection goes, seen from the pod that a policy is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +40,8 @@ pub(super) struct Rules {
     pub(super) chains: BTreeMap<String, Vec<String>>,
     /// The chains of this node's isolated pods.
     pub(super) pods: BTreeMap<(Way, Ipv4Addr), String>,
+    /// Policies of which something was left out.
+    pub(super) over_budget: BTreeSet<Key>,
 }
 
 /// What the rules follow from.
@@ -52,6 +56,7 @@ pub(super) struct World {
 
 /// A policy, read once.
 struct Policy<'a> {
+    name: &'a str,
     namespace: &'a str,
     selector: Selector,
     ways: BTreeMap<Way, Vec<Allowed<'a>>>,
@@ -68,6 +73,8 @@ struct Writer<'a> {
     world: &'a World,
     labels: BTreeMap<&'a str, &'a BTreeMap<String, String>>,
     rules: Rules,
+    /// What each namespace has taken of its budget.
+    spent: BTreeMap<String, usize>,
 }
 
 // === impl Way ===
@@ -107,7 +114,8 @@ pub(super) fn plan(world: &World) -> Rules {
     let labels = world.namespaces.iter().filter_map(|it| {
         Some((it.metadata.name.as_deref()?, it.metadata.labels.as_ref().unwrap_or(&NONE)))
     });
-    let mut writer = Writer { world, labels: labels.collect(), rules: Rules::default() };
+    let (rules, spent) = Default::default();
+    let mut writer = Writer { world, labels: labels.collect(), rules, spent };
     for pod in world.pods.iter().filter(|pod| pod.is_here) {
         let Some(address) = pod.address else { continue };
         let selects = |policy: &&Policy<'_>| {
@@ -115,14 +123,17 @@ pub(super) fn plan(world: &World) -> Rules {
         };
         let those: Vec<&Policy<'_>> = policies.iter().filter(selects).collect();
         for way in Way::BOTH {
-            let mut allowed =
-                those.iter().filter_map(|it| Some((it.namespace, it.ways.get(&way)?)));
+            let mut allowed = those.iter().filter_map(|it| Some((*it, it.ways.get(&way)?)));
             let Some(first) = allowed.next() else { continue };
             // Nobody can be kept from himself, which he may reach through a service.
             let mut chain = vec![format!("ip {} {address} accept", way.other())];
-            for (namespace, rules) in std::iter::once(first).chain(allowed) {
+            for (policy, rules) in std::iter::once(first).chain(allowed) {
+                let mut is_whole = true;
                 for rule in rules {
-                    writer.allow(way, namespace, rule, pod, &mut chain);
+                    is_whole &= writer.allow(way, policy.namespace, rule, pod, &mut chain);
+                }
+                if !is_whole {
+                    writer.rules.over_budget.insert(Key::new(policy.namespace, policy.name));
                 }
             }
             chain.push("drop".to_owned());
@@ -153,7 +164,8 @@ fn read(policy: &NetworkPolicy) -> Option<Policy<'_>> {
         ways.insert(Way::Egress, rules.collect());
     }
     let selector = selector(spec.pod_selector.as_ref())?;
-    Some(Policy { namespace: policy.metadata.namespace.as_deref()?, selector, ways })
+    let name = policy.metadata.name.as_deref().unwrap_or_default();
+    Some(Policy { name, namespace: policy.metadata.namespace.as_deref()?, selector, ways })
 }
 
 /// One that is not given selects everything. None for one that the API server would have refused.
@@ -164,7 +176,28 @@ fn selector(given: Option<&LabelSelector>) -> Option<Selector> {
 // === impl Writer ===
 
 impl Writer<'_> {
-    /// Adds what a rule allows to a pod's chain.
+    /// Takes from a namespace's budget, if it has that much left.
+    fn spend(&mut self, namespace: &str, cost: usize) -> bool {
+        let spent = self.spent.entry(namespace.to_owned()).or_default();
+        let fits = spent.saturating_add(cost) <= NAMESPACE_POLICY_RULES_MAX;
+        *spent += if fits { cost } else { 0 };
+        fits
+    }
+
+    /// Keeps a new set. Its cost is known only now, so it may overdraw the budget.
+    fn add_set(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        has_ports: bool,
+        elements: BTreeSet<String>,
+    ) {
+        let cost = self.world.pods.len() / 1_000 + elements.len() / 10;
+        *self.spent.entry(namespace.to_owned()).or_default() += cost;
+        self.rules.sets.insert(name.to_owned(), (has_ports, elements));
+    }
+
+    /// Adds what a rule allows to a pod's chain. False: not all of it fitted into the budget.
     fn allow(
         &mut self,
         way: Way,
@@ -172,7 +205,12 @@ impl Writer<'_> {
         rule: &Allowed<'_>,
         pod: &Member,
         chain: &mut Vec<String>,
-    ) {
+    ) -> bool {
+        let exceptions = rule.peers.iter().filter_map(|it| it.ip_block.as_ref()?.except.as_ref());
+        let pairs = rule.peers.len().max(1).saturating_mul(rule.ports.len().max(1));
+        if !self.spend(namespace, pairs.saturating_add(exceptions.map(Vec::len).sum())) {
+            return false;
+        }
         if way == Way::Egress {
             chain.extend(self.accept_dns(namespace, rule, pod));
         }
@@ -180,6 +218,9 @@ impl Writer<'_> {
             chain.extend(self.accept(way, namespace, None, rule.ports, pod));
         }
         for peer in rule.peers {
+            if !self.spend(namespace, 0) {
+                return false;
+            }
             let accept = self.accept(way, namespace, Some(peer), rule.ports, pod);
             if accept.is_empty() {
                 continue;
@@ -194,6 +235,7 @@ impl Writer<'_> {
                 }
             }
         }
+        self.spend(namespace, 0)
     }
 
     /// The rules that accept queries to the agent's DNS server, if `rule` would allow them to CoreDNS.
@@ -254,6 +296,9 @@ impl Writer<'_> {
                     }));
                 }
                 Some(IntOrString::String(name)) => {
+                    if !self.spend(namespace, 0) {
+                        break;
+                    }
                     let set = self.named_ports(namespace, peer, name, protocol);
                     all.push(format!("ip daddr . meta l4proto . th dport @{set} accept"));
                 }
@@ -280,7 +325,7 @@ impl Writer<'_> {
             let members = self.members(&self.world.pods, namespace, peer)?;
             let elements = members.iter().filter_map(|it| it.address).map(|it| it.to_string());
             let elements = elements.collect();
-            self.rules.sets.insert(set.clone(), (false, elements));
+            self.add_set(namespace, &set, false, elements);
         }
         Some((format!("ip {other} @{set} "), Vec::new()))
     }
@@ -309,7 +354,7 @@ impl Writer<'_> {
             ports.filter_map(|port| Some(format!("{} . {protocol} . {}", pod.address?, port.2)))
         });
         let elements = elements.collect();
-        self.rules.sets.insert(set.clone(), (true, elements));
+        self.add_set(namespace, &set, true, elements);
         set
     }
 

@@ -207,3 +207,14 @@ fn the_kernel_takes_every_transaction() {
         last.chains.keys().map(String::as_str).chain(["to-pods", "from-pods", "to-node"]).collect();
     assert_eq!(chains, wanted, "{out}");
 }
+
+#[test]
+fn a_rule_beyond_the_budget_allows_nothing_and_leaves_the_others_in_force() {
+    let peers = vec![json!({"ipBlock": {"cidr": "192.0.2.0/24"}}); 3_000];
+    let large = json!({"from": peers, "ports": vec![json!({"port": 81}); 3_000]});
+    let rules = json!([large, {"ports": [{"port": 80}]}]);
+    let rules = plan(&world(&[json!({"policyTypes": ["Ingress"], "ingress": rules})]));
+    let allowed = ["ip saddr .2 accept", "meta l4proto tcp th dport 80 accept", "drop"];
+    assert_eq!(chain(&rules, "to-pods", 2), allowed);
+    assert_eq!(rules.over_budget, [kijabi_client::Key::new("a", "p")].into());
+}

@@ -23,6 +23,7 @@
 
 use kijabi_common::backoff::Backoff;
 
+mod budget;
 mod conntrack;
 mod dns;
 mod endpoints;
@@ -44,10 +45,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use kijabi_client::Key;
+use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use tokio::sync::{Notify, oneshot, watch};
 
+use self::budget::Budget;
 pub use self::dns::DnsServer;
 use self::endpoints::Place;
 use self::frame::Frame;
@@ -88,6 +91,8 @@ pub struct Proxy {
     pub reserved: ReservedPorts,
     /// Tells when rules change, and is told when they cannot be written.
     pub monitor: Arc<Monitor>,
+    /// Tells the owners of Services that are too large.
+    pub events: Recorder,
     /// How the agent follows and restarts the proxy.
     pub control: Arc<Control>,
 }
@@ -104,6 +109,7 @@ pub struct Control {
 /// What the kernel has been told.
 struct State {
     table: Table,
+    budget: Budget,
     around: Around,
     frame: Frame,
     /// Without it, the next transaction writes the whole table.
@@ -184,6 +190,12 @@ impl Proxy {
         servers.health.lock().is_draining = is_draining;
         servers.health.lock().sync_started();
         let change = self.plan(changes.take(), state);
+        for (service, why) in state.budget.untold.drain(..) {
+            self.events.note(&*service, EventType::Warning, "TooManyRules", "Forward", why);
+        }
+        for key in state.budget.retries() {
+            changes.add([key]);
+        }
         let health = change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
         let written = state.write(change).await;
         self.monitor.report("load the rules of Services", &written);
@@ -219,6 +231,7 @@ impl Proxy {
             }
             let service = self.directory.services.get(&key);
             let slices = self.directory.slices_of(&key);
+            let service = state.budget.admit(&key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
             let rules = service.map(|it| plan::rules(&it, slices, &state.around));
             state.table.set(&key, rules.unwrap_or_default(), &mut change);
@@ -235,6 +248,7 @@ impl Proxy {
         let place = Place { node: self.node.clone(), zone: None };
         State {
             table: Table::default(),
+            budget: Budget::default(),
             around: Around { place, cluster: self.cluster },
             frame: self.frame().await,
             written: None,
