@@ -17,6 +17,7 @@ use std::sync::Arc;
 use kijabi_client::WorkQueue;
 use kijabi_client::metrics::Held;
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 
 pub(crate) use self::census::Census;
 use self::graph::Graph;
@@ -32,6 +33,8 @@ struct Shared {
     client: kube::Client,
     graph: Mutex<Graph>,
     kinds: RwLock<ServedKinds>,
+    /// Told when a CustomResourceDefinition or an APIService changes.
+    kinds_changed: Notify,
     queue: Arc<WorkQueue<graph::Work>>,
     held: Held,
     census: Arc<Census>,
@@ -44,6 +47,7 @@ pub(crate) fn start(context: &Context, census: Arc<Census>) {
         client: context.client.clone(),
         graph: Mutex::default(),
         kinds: RwLock::default(),
+        kinds_changed: Notify::new(),
         queue: queue.clone(),
         held: Held::by("garbage-collector"),
         census,

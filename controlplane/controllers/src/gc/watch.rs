@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kijabi_client::watch::Decoded;
+use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::Api;
 use kube::api::{DynamicObject, ObjectMeta, PartialObjectMeta};
@@ -22,8 +23,13 @@ use crate::discovery::{ServedKind, ServedKinds};
 
 /// How often the kinds are looked at anew.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// The same until the first look succeeded.
+/// The same until the first look succeeded, and after a change, which another API server may learn of
+/// a moment later than the one that is watched.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
+/// While definitions keep changing, the pause between two looks is this many times as long as a look.
+const DISCOVERY_PAUSE_FACTOR: u32 = 4;
+/// The resources whose objects make kinds.
+const DEFINING: [&str; 2] = ["apiservices", "customresourcedefinitions"];
 
 /// How long kinds that have not listed yet hold up the first look at all objects.
 const COMPLETE_MAX: Duration = Duration::from_secs(30);
@@ -41,20 +47,27 @@ pub(super) fn start(shared: Arc<Shared>, term: Shutdown) {
 
 async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
     let mut watches: BTreeMap<String, Watch> = BTreeMap::new();
+    let mut follows_change = false;
     loop {
-        let wait = match ServedKinds::discover(&shared.client).await {
+        let began = clock::now();
+        let discovered = ServedKinds::discover(&shared.client).await;
+        let pause = (clock::now() - began) * DISCOVERY_PAUSE_FACTOR;
+        let wait = match discovered {
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
                 adjust(&shared, &term, &shared.kinds.read(), &mut watches);
                 complete(&shared, &mut watches).await;
-                DISCOVERY_PERIOD
+                if follows_change { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
             }
             Err(error) => {
                 tracing::debug!(%error, "the kinds could not be discovered");
                 if watches.is_empty() { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
             }
         };
-        tokio::time::sleep(wait).await;
+        let pause = pause.min(wait);
+        tokio::time::sleep(pause).await;
+        let changed = shared.kinds_changed.notified();
+        follows_change = tokio::time::timeout(wait.saturating_sub(pause), changed).await.is_ok();
     }
 }
 
@@ -159,7 +172,11 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
     let mut events = kijabi_client::watch::events("gc", api, watcher::Config::default());
     let mut known: BTreeSet<String> = BTreeSet::new();
     let mut seen: BTreeSet<String> = BTreeSet::new();
+    let is_defining = DEFINING.contains(&kind.resource.plural.as_str());
     while let Some(event) = events.next().await {
+        if is_defining && matches!(event, Event::InitDone | Event::Apply(_) | Event::Delete(_)) {
+            shared.kinds_changed.notify_one();
+        }
         match event {
             Event::Init => seen.clear(),
             Event::InitApply(object) => seen.extend(shared.upsert(&kind, &meta_of(object))),
