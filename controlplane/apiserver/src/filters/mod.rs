@@ -211,7 +211,8 @@ impl Filters {
             Some(true) => Audited::Object,
         });
         let own = trail.record.as_ref().map(|_| user.clone());
-        let user = impersonation::impersonate(&self.authorizer, user, headers).await?;
+        let user =
+            impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;
         if let Some(record) = trail.record.as_mut().filter(|_| own.as_ref() != Some(&user)) {
             record.impersonated(&user);
         }
