@@ -166,7 +166,13 @@ pub fn with_type(
 /// another form.
 pub fn error(error: &ApiError) -> Response {
     let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = with_type(code, "application/json", error.to_json());
+    let mut json = error.to_json();
+    json.push(b'\n');
+    let mut response = with_type(code, "application/json", json);
+    if code == StatusCode::FORBIDDEN {
+        let headers = response.headers_mut();
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
     response.extensions_mut().insert(error.clone());
     if let Some(seconds) = error.retry_after_seconds() {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));

@@ -63,7 +63,8 @@ impl Output {
             let known = custom || accept::names_a_format(&accept);
             if known { ApiError::not_acceptable_types(FORMATS) } else { ApiError::not_acceptable() }
         })?;
-        let include = IncludeObject::parse(query.get("includeObject").unwrap_or_default())?;
+        let include = query.get("includeObject").filter(|_| matches!(form.shape, Shape::Table(_)));
+        let include = IncludeObject::parse(include.unwrap_or_default())?;
         let agent = headers.get(header::USER_AGENT).and_then(|one| one.to_str().ok());
         Ok(Self { form, include, pretty: is_pretty(query, agent.unwrap_or_default()), now: None })
     }

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use crate::kind::Kind;
-use crate::kinds::look::EditFields;
+use crate::kinds::look::{EditFields, Look};
 
 /// The fields of each gate within a pod's spec; `*` stands for the items of a list.
 const OF_POD_SPECS: &[&[&str]] = &[
@@ -65,8 +65,12 @@ fn remove(value: &mut Value, path: &str) {
             }
         }
         Some((step, rest)) => {
-            if let Some(inner) = value.get_mut(step) {
-                remove(inner, rest);
+            let Some(inner) = value.get_mut(step).filter(|inner| is_set(inner, rest)) else {
+                return;
+            };
+            remove(inner, rest);
+            if step == "lifecycle" && value.size(step) == 0 {
+                value.drop_field(step);
             }
         }
         None => value.drop_field(path),
@@ -83,8 +87,8 @@ mod tests {
     #[test]
     fn a_disabled_field_stays_only_where_it_is_in_use() {
         let kind = by_kind("apps", "v1", "Deployment").unwrap();
-        let with = |lifecycle| json!({"spec": {"template": {"spec": {"containers": [{"lifecycle": lifecycle}]}}}});
-        let (set, unset) = (with(json!({"stopSignal": "SIGINT"})), with(json!({})));
+        let with = |container| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+        let (set, unset) = (with(json!({"lifecycle": {"stopSignal": "SIGINT"}})), with(json!({})));
         for (old, wanted) in [(&Value::Null, &unset), (&unset, &unset), (&set, &set)] {
             let mut object = set.clone();
             kind.drop_disabled_fields(&mut object, old);

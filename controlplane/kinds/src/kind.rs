@@ -168,6 +168,11 @@ pub trait Strategy: Sync + std::fmt::Debug {
         Vec::new()
     }
 
+    /// The same about a new object before [`Strategy::prepare_create`] changes it.
+    fn warnings_as_sent(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The value of a field that a field selector may name, or `None` if the field is not
     /// supported. `metadata.name` and `metadata.namespace` are handled by the caller.
     fn selectable_field(&self, _object: &Value, _field: &str) -> Option<String> {

@@ -9,8 +9,52 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kind::Kind;
+use crate::{name, objectmeta};
+
+/// The kinds whose updates check `generateName` as a creation does.
+const CHECKS_GENERATE_NAME: &str = "CSINode CSIStorageCapacity ConfigMap ControllerRevision DeviceClass \
+    EndpointSlice Endpoints FlowSchema IPAddress Ingress IngressClass Job LimitRange NetworkPolicy Node \
+    PersistentVolume PersistentVolumeClaim PriorityLevelConfiguration ReplicationController ResourceClaim \
+    RuntimeClass Secret ServiceAccount StorageClass ValidatingAdmissionPolicy \
+    ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration MutatingAdmissionPolicy \
+    MutatingAdmissionPolicyBinding MutatingWebhookConfiguration VolumeAttachment VolumeAttributesClass";
 
 impl Kind {
+    /// What is wrong with the metadata of an update; `is_main` is false for a subresource.
+    pub fn metadata_update_errors(
+        &self,
+        object: &Value,
+        old: &Value,
+        is_main: bool,
+    ) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        let is_changed = |field: &str| object["metadata"][field] != old["metadata"][field];
+        if is_changed("finalizers") || is_changed("generateName") {
+            let is_strict =
+                is_main && CHECKS_GENERATE_NAME.split_whitespace().any(|one| one == self.kind);
+            let rule = |name: &str, prefix| {
+                if is_strict {
+                    self.rules().validate_name(name, prefix)
+                } else {
+                    name::path_segment(name, prefix)
+                }
+            };
+            let as_new = |one| objectmeta::validate_any_create(one, self.namespaced, rule);
+            errors = only_new(as_new(object), || as_new(old));
+            errors.retain(|error| {
+                matches!(&*error.field, "metadata.finalizers" | "metadata.generateName")
+            });
+        }
+        errors.extend(
+            if self.rules().takes_any_finalizer() || !is_main && self.kind == "CronJob" {
+                objectmeta::validate_any_update(object, old)
+            } else {
+                objectmeta::validate_update(object, old)
+            },
+        );
+        errors
+    }
+
     /// What is wrong with an update of the main resource, `metadata` apart.
     pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         self.ratcheted(object, old, |object, old| self.rules().validate_update(object, old))

@@ -236,15 +236,13 @@ impl Handlers {
             Rules::Finalize => namespace::prepare_finalize(new, old),
             Rules::Own => {}
         }
-        if matches!(change.rules, Rules::Status | Rules::Approval) {
+        if matches!(change.rules, Rules::Status | Rules::Approval)
+            || call.kind.kind == "ResourceSlice"
+        {
             strategy.stamp_times(new, old, managed::now());
         }
         objectmeta::keep_system_fields(new, old);
-        let mut errors = if strategy.takes_any_finalizer() {
-            objectmeta::validate_any_update(new, old)
-        } else {
-            objectmeta::validate_update(new, old)
-        };
+        let mut errors = call.kind.metadata_update_errors(new, old, change.rules == Rules::Object);
         errors.extend(match change.rules {
             Rules::Status => call.kind.status_update_errors(new, old),
             Rules::Object => call.kind.update_errors(new, old),

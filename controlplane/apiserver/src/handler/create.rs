@@ -39,6 +39,10 @@ impl Handlers {
         let mut object = decode::read(call, body, expected, options.field_validation).await?;
         decode::match_namespace(call, &mut object)?;
         call.kind.rules().default(&mut object);
+        // Nobody becomes the manager of what the server wipes.
+        for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+            objectmeta::set(&mut object, field, Value::Null);
+        }
         managed::created(call, &options, &mut object);
         let stored = self.insert(call, &options, object).await?;
         stored.response(call, StatusCode::CREATED)
@@ -71,6 +75,9 @@ impl Handlers {
         // Only the store refuses it: after validation, not in a dry run, and only if it is a number.
         let has_version = meta(&object, "resourceVersion").parse::<u64>().is_ok_and(|rv| rv != 0);
         fill_metadata(&mut object);
+        for text in call.kind.rules().warnings_as_sent(&object) {
+            call.warnings.add(text);
+        }
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         // Kinds derive fields from the name, so each name starts from the unprepared object.
         let unprepared = generates.then(|| object.to_string());

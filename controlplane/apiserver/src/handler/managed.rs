@@ -39,7 +39,7 @@ pub(super) fn updated(call: &Call, options: &WriteOptions, old: &Value, new: &mu
 }
 
 /// Kubernetes keeps no time for what was set through a Scale; entries without one stand first.
-fn forget_scale_times(object: &mut Value) {
+pub(super) fn forget_scale_times(object: &mut Value) {
     let Some(entries) = object["metadata"]["managedFields"].as_array_mut() else { return };
     for entry in entries.iter_mut().filter(|entry| entry["subresource"] == "scale") {
         if let Some(fields) = entry.as_object_mut() {
@@ -90,11 +90,14 @@ fn reset_fields(kind: &Kind, subresource: &str) -> &'static [&'static [&'static 
         };
     }
     match subresource {
-        "status" if kind.custom.is_some() => &[&["metadata"], &["spec"]],
+        "status" if kind.custom.is_some() => &[&["spec"]],
+        "status" if matches!(kind.plural, "volumeattachments" | "resourceclaims") => {
+            &[&["metadata"], &["spec"]]
+        }
         "status" if kind.plural == "pods" => {
             &[&["spec"], &["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"]]
         }
-        "status" if kind.group == "apps" => &[&["spec"], &["metadata", "labels"]],
+        "status" if kind.plural == "deployments" => &[&["spec"], &["metadata", "labels"]],
         "status" => &[&["spec"]],
         "finalize" => &[&["status"]],
         _ if kind.subresource("status").is_some() => &[&["status"]],

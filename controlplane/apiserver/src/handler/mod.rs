@@ -215,8 +215,12 @@ impl Call {
     fn new(registry: &Registry, request: ApiRequest) -> Result<(Self, RequestBody), ApiError> {
         let ApiRequest { info, user, headers, body, warnings, .. } = request;
         let catalogue = registry.catalogue();
-        let kind = catalogue.lookup(&info.api_group, &info.api_version, &info.resource);
-        let kind = kind.cloned().ok_or_else(ApiError::unknown_resource)?;
+        let (group, version) = (&info.api_group, &info.api_version);
+        let kind = catalogue.lookup(group, version, &info.resource).cloned();
+        // The router refuses a disabled resource, so only the server's own requests get here with one.
+        let kind =
+            kind.or_else(|| Registry::kind(group, version, &info.resource).map(KindRef::from));
+        let kind = kind.ok_or_else(ApiError::unknown_resource)?;
         let namespace = effective_namespace(&kind, &info)?;
         let unknown_subresource =
             !info.subresource.is_empty() && kind.subresource(&info.subresource).is_none();

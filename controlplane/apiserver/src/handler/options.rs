@@ -148,6 +148,11 @@ impl DeleteOptions {
         let parsed = Self {
             grace_period_seconds: integer(query, "gracePeriodSeconds")?,
             orphan_dependents: orphan,
+            uid: query.get("uid").filter(|uid| !uid.is_empty()).map(str::to_owned),
+            resource_version: query
+                .get("resourceVersion")
+                .filter(|one| !one.is_empty())
+                .map(str::to_owned),
             ..Self::default()
         };
         let dry_run: Vec<&str> = query.all("dryRun").collect();
@@ -314,6 +319,10 @@ fn check_match(query: &Query, watch: bool, send: Option<bool>) -> Result<Option<
     if watch && send.is_some() && given != "NotOlderThan" {
         forbid(FIELD, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan");
     }
+    // Such a watch begins with initial events, for which Kubernetes fills in the match.
+    if watch && continued && given.is_empty() && send.is_none() && matches!(version, "" | "0") {
+        forbid(FIELD, "resourceVersionMatch is forbidden when continue is provided");
+    }
     if !given.is_empty() {
         if watch && send.is_none() {
             forbid(
@@ -365,7 +374,9 @@ pub(super) fn resource_version(text: &str) -> Result<Revision, ApiError> {
 }
 
 fn integer(query: &Query, name: &str) -> Result<Option<i64>, ApiError> {
-    let Some(text) = query.get(name).filter(|text| !text.is_empty()) else { return Ok(None) };
+    let Some(text) = query.get(name).filter(|text| !text.is_empty() || name == "limit") else {
+        return Ok(None);
+    };
     match text.parse::<i64>() {
         Ok(value) => Ok(Some(value)),
         Err(error) => {

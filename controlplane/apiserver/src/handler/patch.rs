@@ -61,12 +61,17 @@ impl Patch {
         object: &Value,
         target: &'static Type,
     ) -> Result<Value, ApiError> {
+        if self.kind == patch::PatchFormat::Merge && self.body.trim_ascii() == b"null" {
+            return Err(ApiError::bad_request("Invalid JSON Patch"));
+        }
         let validation = options.field_validation;
         let lenient = validation == FieldValidation::Ignore;
         let mut decoded =
             patch::applied(self.kind, object, &self.body, target, lenient).map_err(refused)?;
+        if self.kind != patch::PatchFormat::Strategic {
+            check_type(call, &decoded.object, object)?;
+        }
         if call.kind.custom.is_some() {
-            keep_type(&mut decoded.object, object);
             decode::prune(&call.kind, &mut decoded);
         }
         match validation {
@@ -80,7 +85,21 @@ impl Patch {
     }
 }
 
-/// What an object is cannot be patched.
+/// What an object is cannot be patched. A built-in kind may be left out.
+fn check_type(call: &Call, patched: &Value, object: &Value) -> Result<(), ApiError> {
+    let is_custom = call.kind.custom.is_some() && call.subresource() != "scale";
+    let is_other =
+        |field: &&str| patched[field] != object[field] && (is_custom || !patched[field].is_null());
+    let Some(field) = ["kind", "apiVersion"].into_iter().find(is_other) else { return Ok(()) };
+    let detail = format!("must be {}", object[field].as_str().unwrap_or_default());
+    Err(if is_custom && !patched[field].is_null() {
+        call.invalid(&call.name, &[FieldError::invalid(field, &patched[field], &detail)])
+    } else {
+        let error = FieldError::invalid("patch", &patched[field], &format!("{field} {detail}"));
+        ApiError::invalid("", "", "", &[error])
+    })
+}
+
 fn keep_type(patched: &mut Value, object: &Value) {
     for field in ["kind", "apiVersion"] {
         if let Some(fields) = patched.as_object_mut() {

@@ -8,6 +8,7 @@ use kijabi_meta::codec::{self, Expected};
 use kijabi_meta::custom::Scale;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
+use kijabi_meta::objectmeta::{annotation_errors, label_errors};
 use kijabi_meta::selector::LabelSelector;
 use kijabi_meta::{managed, schema};
 use serde_json::{Value, json};
@@ -83,6 +84,7 @@ impl Handlers {
             for field in ["uid", "resourceVersion", "managedFields"] {
                 kijabi_meta::objectmeta::set(&mut new, field, applied["metadata"][field].clone());
             }
+            tracking::forget_scale_times(&mut new);
             set_replicas(&call.kind, &mut new, &scale_of(&call.kind, &applied))?;
             Ok(new)
         };
@@ -172,13 +174,18 @@ pub(super) fn set_replicas(kind: &Kind, object: &mut Value, scale: &Value) -> Re
 }
 
 fn check(name: &str, scale: &Value) -> Result<(), ApiError> {
-    let replicas = &scale["spec"]["replicas"];
-    if replicas.as_i64().unwrap_or(0) >= 0 {
-        return Ok(());
+    let (metadata, replicas) = (&scale["metadata"], &scale["spec"]["replicas"]);
+    let mut errors = label_errors(&metadata["labels"], "metadata.labels");
+    errors.extend(annotation_errors(&metadata["annotations"], "metadata.annotations"));
+    if replicas.as_i64().unwrap_or(0) < 0 {
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid("spec.replicas", replicas, detail));
     }
-    let detail = "must be greater than or equal to 0";
-    let error = FieldError::invalid("spec.replicas", replicas, detail);
-    Err(ApiError::invalid("autoscaling", "Scale", name, &[error]))
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid("autoscaling", "Scale", name, &errors))
+    }
 }
 
 /// Where the replicas of a custom resource stand.

@@ -89,6 +89,12 @@ impl Handlers {
             }
         };
         let present = meta(&object, "uid").to_owned();
+        let is = Some((name.to_owned(), present.clone()));
+        let bound = match kind {
+            "Secret" => Bound { secret: is, ..Bound::default() },
+            "Node" => Bound { node: is, ..Bound::default() },
+            _ => self.bound_to_pod(call, &object, is).await?,
+        };
         if !uid.is_empty() && uid != present {
             let why = format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. \
@@ -97,12 +103,7 @@ impl Handlers {
             let resource = GroupResource::new("", "serviceaccounts/token");
             return Err(ApiError::conflict(resource, &call.name, &why));
         }
-        let is = Some((name.to_owned(), present));
-        match kind {
-            "Secret" => Ok(Bound { secret: is, ..Bound::default() }),
-            "Node" => Ok(Bound { node: is, ..Bound::default() }),
-            _ => self.bound_to_pod(call, &object, is).await,
-        }
+        Ok(bound)
     }
 
     async fn bound_to_pod(
@@ -111,13 +112,6 @@ impl Handlers {
         pod: &Value,
         is: Option<(String, String)>,
     ) -> Result<Bound, ApiError> {
-        if pod["spec"]["serviceAccountName"] != call.name.as_str() {
-            return Err(ApiError::bad_request(format!(
-                "cannot bind token for serviceaccount {:?} to pod running with different \
-                 serviceaccount name.",
-                call.name
-            )));
-        }
         let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         let mut bound = Bound { pod: is, ..Bound::default() };
         if !node.is_empty() {
@@ -125,6 +119,14 @@ impl Handlers {
             let found = self.one("nodes", "", node).await;
             let uid = found.map(|node| meta(&node, "uid").to_owned()).unwrap_or_default();
             bound.node = Some((node.to_owned(), uid));
+        }
+        check_node(call, &bound)?;
+        if pod["spec"]["serviceAccountName"] != call.name.as_str() {
+            return Err(ApiError::bad_request(format!(
+                "cannot bind token for serviceaccount {:?} to pod running with different \
+                 serviceaccount name.",
+                call.name
+            )));
         }
         Ok(bound)
     }

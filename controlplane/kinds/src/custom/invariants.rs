@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::schema::{List, Schema};
 use super::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
-use crate::{name, objectmeta};
+use crate::{codec, name, objectmeta, schema};
 
 /// Items that come twice in lists that are sets or maps.
 pub(super) fn repetitions(schema: &Schema, object: &Value) -> Vec<FieldError> {
@@ -90,6 +90,11 @@ fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
         }
     }
     if let Some(metadata) = object.get("metadata") {
+        if let Some(known) = schema::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta")
+            && let Err(why) = codec::normal(metadata.clone(), known)
+        {
+            errors.push(FieldError::invalid(trail.field("metadata"), metadata, &why));
+        }
         let mut named = Value::Object(Map::from_iter([("metadata".into(), metadata.clone())]));
         let text = |field: &str| metadata.get(field).and_then(Value::as_str).unwrap_or_default();
         if text("name").is_empty() {

@@ -255,6 +255,25 @@ pub(crate) fn ip(path: &str, value: &str) -> Vec<FieldError> {
     }
 }
 
+/// The warning about an IP address that is not in its canonical form.
+pub(crate) fn ip_warning(path: &str, value: &str) -> Option<String> {
+    let address: IpAddr = if with_leading_zeros(value) {
+        let octets = value.split('.').map(|octet| octet.parse::<u8>().unwrap_or(0).to_string());
+        octets.collect::<Vec<_>>().join(".").parse().ok()?
+    } else {
+        value.parse().ok()?
+    };
+    match address.to_canonical() {
+        canonical if canonical.to_string() == value => None,
+        IpAddr::V4(canonical) => Some(format!(
+            "{path}: non-standard IP address \"{value}\" will be considered invalid in a future Kubernetes release: use \"{canonical}\""
+        )),
+        IpAddr::V6(canonical) => Some(format!(
+            "{path}: IPv6 address \"{value}\" should be in RFC 5952 canonical format (\"{canonical}\")"
+        )),
+    }
+}
+
 /// Whether a text is an IPv4 address but for leading zeros.
 fn with_leading_zeros(value: &str) -> bool {
     let octets: Vec<_> = value.split('.').collect();

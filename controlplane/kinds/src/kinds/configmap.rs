@@ -21,6 +21,15 @@ pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 pub struct ConfigMap;
 
 impl Strategy for ConfigMap {
+    fn default(&self, object: &mut Value) {
+        let data = object.get_mut("binaryData").and_then(Value::as_object_mut);
+        for value in
+            data.into_iter().flat_map(serde_json::Map::values_mut).filter(|one| one.is_null())
+        {
+            *value = "".into();
+        }
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let binary = object.get_or_null("binaryData");

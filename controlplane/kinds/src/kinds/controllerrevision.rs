@@ -29,7 +29,7 @@ impl Strategy for ControllerRevision {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = self.validate_create(object);
+        let mut errors = check::not_negative("revision", object.get_or_null("revision"));
         let both = (object.get_or_null("data"), old.get_or_null("data"));
         errors.extend(check::immutable("data", both.0, both.1));
         errors

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::check;
 use super::job;
 use super::look::{EditFields, Look, bump_generation_for};
-use super::pod::defaults;
+use super::pod::{defaults, warning};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -65,8 +65,10 @@ impl Strategy for CronJob {
         if old.is_some_and(|old| old["spec"] == object["spec"]) {
             return Vec::new();
         }
-        let spec = &object["spec"]["jobTemplate"]["spec"]["template"]["spec"];
-        super::pod::warning::spec(spec, "spec.jobTemplate.spec.template.spec")
+        let mut all = if old.is_none() { warning::name_of_workload(object) } else { Vec::new() };
+        let template = &object["spec"]["jobTemplate"]["spec"]["template"];
+        all.extend(warning::template(template, "spec.jobTemplate.spec.template."));
+        all
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

@@ -57,6 +57,7 @@ impl Strategy for DaemonSet {
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("spec", old);
+        set_template_generation(object, template_generation(old));
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -176,7 +176,8 @@ pub(super) fn percent(value: &Value) -> Option<i64> {
 
 /// The number in a count or percent text, 0 for what is none.
 pub(super) fn amount(value: &Value) -> i64 {
-    percent(value).or(value.as_i64()).unwrap_or(0)
+    let number = value.as_str().and_then(|text| text.parse().ok());
+    percent(value).or(number).or(value.as_i64()).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -131,11 +131,12 @@ fn address(path: &str, value: &str, kind: &str) -> Vec<FieldError> {
         _ => return Vec::new(),
     };
     if errors.is_empty() {
+        let list = path.rsplit_once('[').map_or(path, |(list, _)| list);
         if kind == "IPv4" && !check::is_ipv4(value) {
-            errors.push(check::invalid(path, value, "must be an IPv4 address"));
+            errors.push(check::invalid(list, value, "must be an IPv4 address"));
         }
         if kind == "IPv6" && !check::is_ipv6(value) {
-            errors.push(check::invalid(path, value, "must be an IPv6 address"));
+            errors.push(check::invalid(list, value, "must be an IPv6 address"));
         }
         errors.extend(check::endpoint_ip(path, value));
     }

@@ -176,10 +176,6 @@ impl Strategy for NewEvent {
         errors
     }
 
-    fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        check::path_segment_name(name, prefix)
-    }
-
     fn selectable_field(&self, object: &Value, field: &str) -> Option<String> {
         let core_field = Self::core_field(field)?;
         let mut core = object.clone();

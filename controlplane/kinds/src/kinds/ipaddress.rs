@@ -61,7 +61,9 @@ impl Strategy for IpAddress {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let parent = |one: &Value| one.get_or_null("spec").get_or_null("parentRef").clone();
-        check::immutable("spec.parentRef", &parent(object), &parent(old))
+        let mut errors = self.validate_create(object);
+        errors.extend(check::immutable("spec.parentRef", &parent(object), &parent(old)));
+        errors
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

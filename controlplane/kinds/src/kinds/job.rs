@@ -89,7 +89,8 @@ impl Strategy for Job {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = whole_job(object);
+        let mut errors = generated_selector(object);
+        errors.extend(whole_job(object));
         let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
         for field in [
             "selector",
@@ -102,7 +103,7 @@ impl Strategy for Job {
             let both = (spec.get_or_null(field), before.get_or_null(field));
             errors.extend(check::immutable(&format!("spec.{field}"), both.0, both.1));
         }
-        let indexed = before.text("completionMode") == "Indexed";
+        let indexed = spec.text("completionMode") == "Indexed";
         let both = (spec.get_or_null("completions"), before.get_or_null("completions"));
         if !indexed {
             errors.extend(check::immutable("spec.completions", both.0, both.1));
@@ -230,7 +231,12 @@ fn generated_selector(object: &Value) -> Vec<FieldError> {
         let value = object["metadata"].text(field);
         if labels.text(key) != value {
             let path = format!("spec.template.metadata.labels[{key}]");
-            errors.push(FieldError::invalid(path, labels, &format!("must be '{value}'")));
+            let detail = format!("must be '{value}'");
+            errors.push(if labels.has(key) {
+                FieldError::invalid(path, labels, &detail)
+            } else {
+                FieldError::required(path, &detail)
+            });
         }
         wanted.put(key, value);
     }
@@ -265,6 +271,10 @@ fn state(object: &Value) -> &'static str {
 
 /// The labels by which a job knows its pods, and the selector for them.
 fn generate_selector(object: &mut Value) {
+    // Only a Job whose labels are those of its template gets them too.
+    let shares_labels = object["metadata"]["labels"]
+        == object["spec"]["template"]["metadata"]["labels"]
+        && crate::name::label_value(object["metadata"].text("name")).is_empty();
     for (key, field) in GENERATED_LABELS {
         let value = object.get_or_null("metadata").text(field).to_owned();
         let spec = object.child("spec");
@@ -272,7 +282,9 @@ fn generate_selector(object: &mut Value) {
         if key == UID_LABEL {
             spec.child("selector").child("matchLabels").default_to(key, value.as_str());
         }
-        object.child("metadata").child("labels").default_to(key, value);
+        if shares_labels {
+            object.child("metadata").child("labels").default_to(key, value);
+        }
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn policies(spec: &Value, path: &str) -> Vec<FieldError> {
     let is_indexed = spec.text("completionMode") == "Indexed";
     if is_indexed {
         errors.extend(index_limits(spec, path));
-    } else {
+    } else if !spec.has("completionMode") || spec.text("completionMode") == "NonIndexed" {
         for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
             if spec.has(field) {
                 let value = spec.get_or_null(field);

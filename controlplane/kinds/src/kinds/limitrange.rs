@@ -23,6 +23,13 @@ const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitR
 pub struct LimitRange;
 
 impl Strategy for LimitRange {
+    fn prepare_create(&self, object: &mut Value) {
+        // Kubernetes names one that has no name with a UUID.
+        let metadata = object.child("metadata");
+        let uid = metadata.text("uid").to_owned();
+        metadata.default_text("name", &uid);
+    }
+
     fn default(&self, object: &mut Value) {
         for limit in object.child("spec").items_mut("limits") {
             round_lists(limit, &FIELDS);

@@ -289,7 +289,7 @@ fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
     let has = amount(&old["status"]["capacity"]["storage"]);
     let (wanted, asked) = (amount(&size(spec)), amount(&size(&before)));
     // A claim may shrink back to what its volume has, when growing it fails.
-    if wanted < asked && has.is_some_and(|has| wanted.is_none_or(|wanted| wanted <= has)) {
+    if wanted < asked && wanted <= has {
         errors.push(FieldError::forbidden(SIZE, "field can not be less than status.capacity"));
     }
     let (mode, was) = (spec.get_or_null("volumeMode"), before.get_or_null("volumeMode"));

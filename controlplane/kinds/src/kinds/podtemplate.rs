@@ -41,7 +41,7 @@ impl Strategy for PodTemplate {
         if old.is_some_and(|old| old["template"] == object["template"]) {
             return Vec::new();
         }
-        pod::warning::spec(&object["template"]["spec"], "template.spec")
+        pod::warning::template(&object["template"], "template.")
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

@@ -58,7 +58,10 @@ impl Strategy for PriorityClass {
         }
         let policy = object.text("preemptionPolicy");
         let policies = ["PreemptLowerPriority", "Never"];
-        errors.extend(check::one_of("preemptionPolicy", policy, &policies));
+        errors.extend(match policy {
+            "" => vec![FieldError::required("preemptionPolicy", "")],
+            policy => check::one_of("preemptionPolicy", policy, &policies),
+        });
         errors
     }
 

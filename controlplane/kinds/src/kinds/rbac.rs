@@ -48,7 +48,11 @@ impl Strategy for Role {
                 errors.push(FieldError::required(path, detail));
             }
             for (index, selector) in selectors.iter().enumerate() {
-                errors.extend(check::label_selector(&format!("{path}[{index}]"), selector));
+                let path = format!("{path}[{index}]");
+                errors.extend(check::label_selector(&path, selector));
+                if !check::is_selector(selector) {
+                    errors.push(FieldError::invalid(path, &Value::Null, "invalid label selector."));
+                }
             }
         }
         errors

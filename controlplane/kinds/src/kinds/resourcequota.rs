@@ -51,6 +51,7 @@ impl Strategy for ResourceQuota {
         let scopes = |one: &Value| {
             let mut all = one.get_or_null("spec").list("scopes").to_vec();
             all.sort_by_key(ToString::to_string);
+            all.dedup();
             Value::from(all)
         };
         if scopes(object) != scopes(old) {

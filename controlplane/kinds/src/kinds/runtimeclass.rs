@@ -30,7 +30,8 @@ impl Strategy for RuntimeClass {
         errors.extend(resource_check::container(&overhead, &BTreeSet::new(), "overhead"));
         let scheduling = object.get_or_null("scheduling");
         errors.extend(check::labels("scheduling.nodeSelector", scheduling, "nodeSelector"));
-        errors.extend(placement_check::tolerations(scheduling, "scheduling.tolerations"));
+        errors
+            .extend(placement_check::tolerations(scheduling, "scheduling.tolerations.tolerations"));
         let all = scheduling.list("tolerations");
         let repeats = Repeats::of(all, ToString::to_string);
         let repeated = all.iter().enumerate().filter(|(index, _)| repeats.at(*index));

@@ -131,7 +131,13 @@ impl Strategy for StatefulSet {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        warning::with_template(object, old)
+        let mut all = warning::with_template(object, old);
+        if object["spec"].int("revisionHistoryLimit") < 0 {
+            let why =
+                "a negative value retains all historical revisions; a value >= 0 is recommended";
+            all.push(format!("spec.revisionHistoryLimit: {why}"));
+        }
+        all
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -172,7 +178,7 @@ fn with_volumes(spec: &Value) -> Value {
     pod.drop_field("subdomain");
     let known: BTreeSet<&str> = names.iter().map(String::as_str).collect();
     let others = pod.list("volumes").iter().filter(|one| !known.contains(one.text("name")));
-    let own = names
+    let own = known
         .iter()
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<_> = own.chain(others.cloned()).collect();

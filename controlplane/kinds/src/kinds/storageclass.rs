@@ -90,7 +90,9 @@ fn topologies(terms: &[Value]) -> Vec<FieldError> {
         }
     }
     let same = Repeats::of(terms, ToString::to_string);
-    for (index, _) in terms.iter().enumerate().filter(|(index, _)| same.at(*index)) {
+    // Kubernetes takes an empty term for a repeated one.
+    let is_empty = |index: usize| terms[index].list("matchLabelExpressions").is_empty();
+    for index in (0..terms.len()).filter(|index| same.at(*index) || is_empty(*index)) {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");
         errors.push(FieldError::duplicate(path, &"".into()));
     }

@@ -50,10 +50,10 @@ pub(crate) fn selector_and_template(spec: &Value, owner: Owner) -> Vec<FieldErro
             let detail = format!("empty selector is invalid for {}", owner.of_empty_selector());
             errors.push(FieldError::invalid("spec.selector", selector, &detail));
         }
-    } else {
+    } else if owner != Owner::Daemon {
         errors.push(FieldError::required("spec.selector", ""));
     }
-    if check::is_selector(selector) {
+    if check::is_selector(selector) || owner == Owner::Daemon {
         errors.extend(template(spec, selector, owner));
     } else {
         let shown = super::golang::selector(selector);
@@ -67,7 +67,7 @@ fn template(spec: &Value, selector: &Value, owner: Owner) -> Vec<FieldError> {
     let labels = template.get_or_null("metadata").get_or_null("labels");
     let mut errors = Vec::new();
     let asks = !selector.is_object() || !check::selects_all(selector);
-    if asks && !check::selects(selector, labels) {
+    if asks && check::is_selector(selector) && !check::selects(selector, labels) {
         let detail = "`selector` does not match template `labels`";
         errors.push(FieldError::invalid("spec.template.metadata.labels", labels, detail));
     }

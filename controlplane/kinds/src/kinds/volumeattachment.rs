@@ -40,9 +40,7 @@ impl Strategy for VolumeAttachment {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
         let mut errors = driver_name(spec.text("attacher"), "spec.attacher");
-        errors.extend(source(spec.get_or_null("source")));
-        errors.extend(check::dns_subdomain("spec.nodeName", spec.text("nodeName")));
-        errors.extend(status(object.get_or_null("status")));
+        errors.extend(at_any_time(object));
         let name = spec.get_or_null("source").get_or_null("persistentVolumeName");
         if let Some(name) = name.as_str() {
             errors.extend(check::dns_subdomain("spec.source.persistentVolumeName", name));
@@ -51,7 +49,8 @@ impl Strategy for VolumeAttachment {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = self.validate_create(object);
+        let mut errors = check::required("spec", &object["spec"], &["attacher"]);
+        errors.extend(at_any_time(object));
         errors.extend(check::unchanged("spec", object, old));
         errors
     }
@@ -75,6 +74,15 @@ impl Strategy for VolumeAttachment {
             show::age(object, now),
         ]
     }
+}
+
+/// The checks of both a new and a changed object.
+fn at_any_time(object: &Value) -> Vec<FieldError> {
+    let spec = object.get_or_null("spec");
+    let mut errors = source(spec.get_or_null("source"));
+    errors.extend(check::dns_subdomain("spec.nodeName", spec.text("nodeName")));
+    errors.extend(status(object.get_or_null("status")));
+    errors
 }
 
 fn source(source: &Value) -> Vec<FieldError> {

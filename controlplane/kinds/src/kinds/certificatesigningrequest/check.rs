@@ -204,7 +204,7 @@ fn checked_conditions(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         if [APPROVED, DENIED].contains(&kind) && !both {
             if !decided.is_empty() && decided != kind {
                 let detail = "Approved and Denied conditions are mutually exclusive";
-                errors.push(invalid(path("type"), kind, detail));
+                errors.push(invalid("status.conditions", kind, detail));
             }
             decided = kind;
         }

@@ -112,7 +112,7 @@ fn a_decision_stands() {
         ),
         (
             json!({"conditions": [{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]}),
-            r#"status.conditions[1].type: Invalid value: "Denied": Approved and Denied conditions are mutually exclusive"#,
+            r#"status.conditions: Invalid value: "Denied": Approved and Denied conditions are mutually exclusive"#,
         ),
         (
             json!({"conditions": [{"type": "Approved", "status": "False"}]}),

@@ -26,7 +26,7 @@ pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError>
     if old.is_none() {
         let name = object.get_or_null("metadata").text("name");
         let wanted = format!("{}.{}", spec.get_or_null("names").text("plural"), spec.text("group"));
-        if name != wanted {
+        if !name.is_empty() && name != wanted {
             let text = "must be spec.names.plural+\".\"+spec.group";
             errors.push(FieldError::invalid("metadata.name", &name.into(), text));
         }
@@ -95,6 +95,11 @@ fn spec(spec: &Value) -> Vec<FieldError> {
         }
     }
     errors.extend(version_errors(versions));
+    // Kubernetes also checks the first name as the field that v1beta1 had for it.
+    if let Some(first) = versions.first().map(|one| one.text("name")).filter(|one| !one.is_empty())
+    {
+        errors.extend(label("spec.version", first, &name::dns1035_label(first)));
+    }
     errors.extend(required_names(spec.get_or_null("names")));
     for (field, top, _) in shared.iter().filter(|(_, _, shared)| *shared) {
         let version = versions.first().unwrap_or(&Value::Null);
@@ -369,6 +374,11 @@ fn stored_versions(stored: &Value, versions: &[Value]) -> Vec<FieldError> {
     }
     let is_gone = |(_, one): &(usize, &Value)| !versions.iter().any(|other| other["name"] == **one);
     let gone = all.iter().enumerate().filter(is_gone);
+    let unlisted = versions.iter().filter(|one| one.flag("storage") && !all.contains(&one["name"]));
+    let unlisted = unlisted.map(|one| {
+        let text = format!("must have the storage version {}", one.text("name"));
+        FieldError::invalid(path, stored, &text)
+    });
     gone.map(|(at, one)| {
         let name = one.as_str().unwrap_or_default();
         let text = format!(
@@ -378,6 +388,7 @@ fn stored_versions(stored: &Value, versions: &[Value]) -> Vec<FieldError> {
         );
         FieldError::invalid(format!("{path}[{at}]"), one, &text)
     })
+    .chain(unlisted.take(1))
     .collect()
 }
 

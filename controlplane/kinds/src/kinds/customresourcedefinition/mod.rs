@@ -36,6 +36,10 @@ impl Strategy for CustomResourceDefinition {
             names.default_text("listKind", &format!("{kind}List"));
         }
         spec.default_to("conversion", json!({"strategy": "None"}));
+        let given = &spec["conversion"]["webhook"];
+        if !given.has("clientConfig") && !given.has("conversionReviewVersions") {
+            spec.child("conversion").drop_field("webhook");
+        }
         let webhook = spec.child("conversion").child_if("webhook");
         let config = webhook.and_then(|webhook| webhook.child_if("clientConfig"));
         if let Some(service) = config.and_then(|config| config.child_if("service")) {

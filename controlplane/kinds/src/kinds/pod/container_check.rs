@@ -79,7 +79,9 @@ fn init<'a>(
         let path = format!("{path}[{index}]");
         let runs_on = one.text("restartPolicy") == "Always";
         errors.extend(common(one, pod, &path));
-        errors.extend(restart(one, &["Always", "Never", "OnFailure"], &path));
+        if one.has("restartPolicy") {
+            errors.extend(restart(one, &["Always", "Never", "OnFailure"], &path));
+        }
         let name = one.text("name");
         if !name.is_empty() && !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &name.into()));

@@ -21,6 +21,7 @@ mod status_check;
 mod table;
 mod update_check;
 pub(crate) mod volume_check;
+mod volume_warning;
 pub(crate) mod warning;
 
 use jiff::Timestamp;
@@ -111,6 +112,10 @@ impl Strategy for Pod {
 
     fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         status_check::status(object, old)
+    }
+
+    fn warnings_as_sent(&self, object: &Value) -> Vec<String> {
+        warning::apparmor_annotations(object, "")
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Validation of updates through a pod's `/status`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -38,6 +38,7 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(claims(spec, status));
     errors.extend(addresses(status));
     errors.extend(users(status));
+    errors.extend(resource_health(spec, status));
     errors
 }
 
@@ -98,6 +99,41 @@ fn addresses(status: &Value) -> Vec<FieldError> {
         if !check::one_of_each_family(&all) {
             let detail = "may specify no more than one IP for each IP family";
             errors.push(FieldError::invalid(format!("status.{list}"), &status[list], detail));
+        }
+    }
+    errors
+}
+
+/// The resources whose health a container's status reports must be the container's.
+fn resource_health(spec: &Value, status: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (statuses, list) in
+        [("containerStatuses", "containers"), ("initContainerStatuses", "initContainers")]
+    {
+        let containers: BTreeMap<_, _> =
+            spec.list(list).iter().map(|one| (one.text("name"), one)).collect();
+        for (index, one) in status.list(statuses).iter().enumerate() {
+            let Some(container) = containers.get(one.text("name")) else { continue };
+            let resources = &container["resources"];
+            for (at, resource) in one.list("allocatedResourcesStatus").iter().enumerate() {
+                let name = resource.text("name");
+                let (is_own, what) = match name.strip_prefix("claim:") {
+                    Some(claim) => {
+                        let (claim, request) = claim.split_once('/').unwrap_or((claim, ""));
+                        let is_it = |one: &Value| {
+                            (one.text("name"), one.text("request")) == (claim, request)
+                        };
+                        (resources.list("claims").iter().any(is_it), "claims")
+                    }
+                    None => (resources["requests"].has(name), "requests"),
+                };
+                if !is_own {
+                    let path =
+                        format!("status.{statuses}[{index}].allocatedResourcesStatus[{at}].name");
+                    let detail = format!("must match one of the container's resource {what}");
+                    errors.push(check::invalid(path, name, &detail));
+                }
+            }
         }
     }
     errors

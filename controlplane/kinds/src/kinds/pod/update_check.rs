@@ -49,7 +49,9 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     if !before.list("schedulingGates").is_empty() {
         errors.extend(only_narrower(spec, before));
         munged.copy_field("nodeSelector", before);
-        copy_node_affinity(&mut munged, before);
+        if spec["affinity"]["nodeAffinity"] != before["affinity"]["nodeAffinity"] {
+            copy_node_affinity(&mut munged, before);
+        }
     }
     if !same_at(old, "spec", &munged, before) {
         let diff = diff(before, &munged);

@@ -95,6 +95,8 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
         }
         let path = format!("{path}.{kind}");
         if found {
+            // Kubernetes spells these two so in this error.
+            let path = path.replace(".cephfs", ".cephFS").replace(".downwardAPI", ".downwarAPI");
             errors.push(FieldError::forbidden(path, ONE_TYPE));
             continue;
         }
@@ -337,6 +339,7 @@ fn ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
     ));
     for (field, value) in template.entries("metadata") {
         if !matches!(field, "labels" | "annotations") && !value.is_null() {
+            let field = if field == "uid" { "uID" } else { field };
             errors.push(FieldError::forbidden(format!("{path}.metadata.{field}"), "cannot be set"));
         }
     }

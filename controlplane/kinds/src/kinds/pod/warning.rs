@@ -7,8 +7,18 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::annotations::{APPARMOR, SECCOMP_CONTAINER, SECCOMP_POD};
 use super::resources::amount;
+use super::volume_warning;
+use crate::field::go_quoted;
+use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+const NULL_SELECTOR: &str = "labelSelector: a null labelSelector results in matching no pod";
+/// How many ports or paths are compared with each other.
+pub(super) const COMPARED_MAX: usize = 128;
 
 /// Labels that have newer names: the old one, since when it is old, the new one.
 pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
@@ -21,9 +31,9 @@ pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
 
 /// Warnings about a new pod.
 pub(super) fn pod(object: &Value) -> Vec<String> {
-    let name = object.get_or_null("metadata").text("name");
-    let mut all = dns_label_is_better(name, "the Pod's hostname");
-    all.extend(spec(object.get_or_null("spec"), "spec"));
+    let mut all = dns_label_is_better(object, "the Pod's hostname");
+    all.extend(seccomp_annotations(object, ""));
+    all.extend(spec(&object["spec"], "spec"));
     all
 }
 
@@ -33,19 +43,28 @@ pub(crate) fn with_template(object: &Value, old: Option<&Value>) -> Vec<String> 
     let mut all = Vec::new();
     match old {
         Some(old) if generation(old) == generation(object) => return all,
-        Some(_) => {}
-        None => {
-            let name = object.get_or_null("metadata").text("name");
-            all.extend(dns_label_is_better(name, "Pod names and hostnames"));
-        }
+        None if object["kind"] != "DaemonSet" => all.extend(name_of_workload(object)),
+        _ => {}
     }
-    let template = object.get_or_null("spec").get_or_null("template").get_or_null("spec");
-    all.extend(spec(template, "spec.template.spec"));
+    all.extend(template(&object["spec"]["template"], "spec.template."));
     all
 }
 
-fn dns_label_is_better(name: &str, use_of_it: &str) -> Vec<String> {
-    let wrong = crate::name::dns1123_label(name);
+/// The warning about a name that the names of pods are made of.
+pub(crate) fn name_of_workload(object: &Value) -> Vec<String> {
+    dns_label_is_better(object, "Pod names and hostnames")
+}
+
+/// Warnings about a pod template. `prefix` is its path and a dot.
+pub(crate) fn template(template: &Value, prefix: &str) -> Vec<String> {
+    let mut all = seccomp_annotations(template, prefix);
+    all.extend(apparmor_annotations(template, prefix));
+    all.extend(spec(&template["spec"], &format!("{prefix}spec")));
+    all
+}
+
+fn dns_label_is_better(object: &Value, use_of_it: &str) -> Vec<String> {
+    let wrong = crate::name::dns1123_label(object["metadata"].text("name"));
     if wrong.is_empty() {
         return Vec::new();
     }
@@ -56,72 +75,163 @@ fn dns_label_is_better(name: &str, use_of_it: &str) -> Vec<String> {
     )]
 }
 
-fn old_label(path: &str, key: &str) -> Option<String> {
-    let (_, since, new) = OLD_LABELS.iter().find(|(old, ..)| *old == key)?;
-    Some(format!("{path}: deprecated since {since}; use \"{new}\" instead"))
+/// The items of a list with their paths.
+fn items<'a>(owner: &'a Value, path: &str, list: &str) -> Vec<(String, &'a Value)> {
+    let all = owner.list(list).iter().enumerate();
+    all.map(|(index, one)| (format!("{path}.{list}[{index}]"), one)).collect()
 }
 
-/// Warnings about a pod's spec, which stands at `path`.
-pub(crate) fn spec(spec: &Value, path: &str) -> Vec<String> {
-    let mut all = Vec::new();
-    for (key, _) in spec.entries("nodeSelector") {
-        all.extend(old_label(&format!("{path}.nodeSelector[{key}]"), key));
+fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
+    [items(spec, path, "initContainers"), items(spec, path, "containers")].concat()
+}
+
+fn seccomp_annotations(pod: &Value, prefix: &str) -> Vec<String> {
+    let (spec, annotations) = (&pod["spec"], &pod["metadata"]["annotations"]);
+    if annotations.is_null() {
+        return Vec::new();
     }
-    for (index, one) in spec.list("topologySpreadConstraints").iter().enumerate() {
-        let path = format!("{path}.topologySpreadConstraints[{index}].topologyKey");
-        all.extend(old_label(&path, one.text("topologyKey")));
+    let of_containers = containers(spec, "").into_iter();
+    let keys =
+        of_containers.map(|(_, one)| (format!("{SECCOMP_CONTAINER}{}", one.text("name")), one));
+    let why = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+    std::iter::once((SECCOMP_POD.to_owned(), spec))
+        .chain(keys)
+        .filter(|(key, owner)| {
+            annotations.has(key) && !owner["securityContext"].has("seccompProfile")
+        })
+        .map(|(key, _)| format!("{prefix}metadata.annotations[{key}]: {why}"))
+        .collect()
+}
+
+/// AppArmor annotations without the field that replaces them.
+pub(super) fn apparmor_annotations(pod: &Value, prefix: &str) -> Vec<String> {
+    let (spec, annotations) = (&pod["spec"], &pod["metadata"]["annotations"]);
+    let has_field = |owner: &Value| owner["securityContext"].has("appArmorProfile");
+    if annotations.is_null() || has_field(spec) {
+        return Vec::new();
     }
-    for (index, volume) in spec.list("volumes").iter().enumerate() {
-        if volume.has("gitRepo") {
-            all.push(format!("{path}.volumes[{index}].gitRepo: deprecated in v1.11"));
-        }
-    }
+    let why = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+    let bare = containers(spec, "").into_iter().filter(|(_, one)| !has_field(one));
+    bare.map(|(_, one)| format!("{APPARMOR}{}", one.text("name")))
+        .filter(|key| annotations.has(key))
+        .map(|key| format!("{prefix}metadata.annotations[{key}]: {why}"))
+        .collect()
+}
+
+/// Why a label should not be used, if it has a newer name.
+fn old_label(key: &str) -> Option<String> {
+    let (_, since, new) = OLD_LABELS.iter().find(|(old, ..)| *old == key)?;
+    Some(format!("deprecated since {since}; use \"{new}\" instead"))
+}
+
+fn spec(spec: &Value, path: &str) -> Vec<String> {
+    let mut all = placement(spec, path);
+    all.extend(volume_warning::volumes(spec, path));
     for (list, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let repeats = Repeats::by(spec.list(list), field);
         for (index, one) in
             spec.list(list).iter().enumerate().filter(|(index, _)| repeats.at(*index))
         {
-            all.push(format!("{path}.{list}[{index}].{field}: duplicate {field} {}", one[field]));
+            let value = go_quoted(one.text(field));
+            all.push(format!("{path}.{list}[{index}].{field}: duplicate {field} {value}"));
         }
     }
-    for (index, secret) in spec.list("imagePullSecrets").iter().enumerate() {
+    for (path, secret) in items(spec, path, "imagePullSecrets") {
         if secret.text("name").is_empty() {
-            let path = format!("{path}.imagePullSecrets[{index}].name");
-            all.push(format!("{path}: invalid empty name \"\""));
+            all.push(format!("{path}.name: invalid empty name \"\""));
         }
     }
+    let containers = containers(spec, path);
+    for (path, container) in &containers {
+        all.extend(of_container(container, path));
+    }
+    let ports = containers.iter().flat_map(|(path, one)| items(one, path, "ports"));
+    all.extend(of_ports(&ports.take(COMPARED_MAX).collect::<Vec<_>>()));
     if spec.int("terminationGracePeriodSeconds") < 0 {
         all.push(format!(
             "{path}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"
         ));
     }
-    for list in ["initContainers", "containers"] {
-        for (index, container) in spec.list(list).iter().enumerate() {
-            all.extend(of_container(container, &format!("{path}.{list}[{index}]")));
-        }
+    for (path, server) in items(&spec["dnsConfig"], &format!("{path}.dnsConfig"), "nameservers") {
+        all.extend(check::ip_warning(&path, server.as_str().unwrap_or_default()));
     }
-    all.extend(repeated_ports(spec, path));
+    for (path, alias) in items(spec, path, "hostAliases") {
+        all.extend(check::ip_warning(&format!("{path}.ip"), alias.text("ip")));
+    }
     all
 }
 
-fn of_container(container: &Value, path: &str) -> Vec<String> {
+fn placement(spec: &Value, path: &str) -> Vec<String> {
     let mut all = Vec::new();
-    let resources = container.get_or_null("resources");
-    for list in ["limits", "requests"] {
-        for name in ["memory", "ephemeral-storage"] {
-            let value = resources.get_or_null(list).get_or_null(name);
-            if let Some(given) = amount(value).filter(|given| !given.is_whole()) {
+    for (key, _) in spec.entries("nodeSelector") {
+        all.extend(old_label(key).map(|why| format!("{path}.nodeSelector[{key}]: {why}")));
+    }
+    for (path, one) in items(spec, path, "topologySpreadConstraints") {
+        let key = one.text("topologyKey");
+        all.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
+        if !one.has("labelSelector") {
+            all.push(format!("{path}.{NULL_SELECTOR}"));
+        }
+    }
+    if !spec.has("affinity") {
+        return all;
+    }
+    let (nodes, at) = (&spec["affinity"]["nodeAffinity"], format!("{path}.affinity.nodeAffinity"));
+    for (path, term) in items(&nodes[REQUIRED], &format!("{at}.{REQUIRED}"), "nodeSelectorTerms") {
+        all.extend(node_selector_term(term, &path));
+    }
+    for (path, one) in items(nodes, &at, PREFERRED) {
+        all.extend(node_selector_term(&one["preference"], &format!("{path}.preference")));
+    }
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let (pods, at) = (&spec["affinity"][kind], format!("{path}.affinity.{kind}"));
+        let preferred = items(pods, &at, PREFERRED).into_iter();
+        let preferred =
+            preferred.map(|(path, one)| (path + ".podAffinityTerm", &one["podAffinityTerm"]));
+        let terms = items(pods, &at, REQUIRED).into_iter().chain(preferred);
+        let open = terms.filter(|(_, term)| !term.has("labelSelector"));
+        all.extend(open.map(|(path, _)| format!("{path}.{NULL_SELECTOR}")));
+    }
+    all
+}
+
+fn node_selector_term(term: &Value, path: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for (path, one) in items(term, path, "matchExpressions") {
+        let key = one.text("key");
+        all.extend(old_label(key).map(|why| format!("{path}.key: {key} is {why}")));
+        for (path, value) in items(one, &path, "values") {
+            let value = value.as_str().unwrap_or_default();
+            let wrong = crate::name::label_value(value).into_iter();
+            all.extend(wrong.map(|why| format!("{path}: {value} is invalid, {why}")));
+        }
+    }
+    all
+}
+
+/// The warnings about amounts of bytes that are not whole, in a `resources` field at `path`.
+pub(super) fn fractional_bytes(resources: &Value, path: &str, names: &[&str]) -> Vec<String> {
+    let mut all = Vec::new();
+    for name in names {
+        for list in ["limits", "requests"] {
+            if let Some(given) = amount(&resources[list][name]).filter(|given| !given.is_whole()) {
                 all.push(format!(
                     "{path}.resources.{list}[{name}]: fractional byte value \"{given}\" is invalid, must be an integer"
                 ));
             }
         }
     }
+    all
+}
+
+fn of_container(container: &Value, path: &str) -> Vec<String> {
+    let mut all = fractional_bytes(&container["resources"], path, &["memory", "ephemeral-storage"]);
     let variables = container.list("env");
     let repeats = Repeats::by(variables, "name");
-    for (index, variable) in variables.iter().enumerate() {
-        let name = variable.text("name");
-        if repeats.at(index) {
+    for (index, variable) in variables.iter().enumerate().filter(|(index, _)| repeats.at(*index)) {
+        let (name, value) = (variable.text("name"), variable.text("value"));
+        let earlier = format!("$({name})");
+        if value == earlier || !value.contains(&earlier) {
             all.push(format!(
                 "{path}.env[{index}]: hides previous definition of \"{name}\", which may be dropped when using apply"
             ));
@@ -130,26 +240,37 @@ fn of_container(container: &Value, path: &str) -> Vec<String> {
     all
 }
 
-/// Ports of one pod that are defined twice, in the same container or in two.
-fn repeated_ports(spec: &Value, path: &str) -> Vec<String> {
-    let mut all = Vec::new();
-    let mut seen: BTreeMap<String, String> = BTreeMap::new();
-    for (index, container) in spec.list("containers").iter().enumerate() {
-        for (at, port) in container.list("ports").iter().enumerate() {
-            let here = format!("{path}.containers[{index}].ports[{at}]");
-            let key = format!(
-                "{} {} {} {}",
-                port.int("containerPort"),
-                port.int("hostPort"),
-                port.text("protocol"),
-                port.text("hostIP")
-            );
-            match seen.get(&key) {
-                Some(first) => all.push(format!("{here}: duplicate port definition with {first}")),
-                None => {
-                    seen.insert(key, here);
-                }
+/// Ports of one pod that are in each other's way, in the same container or in two.
+fn of_ports(ports: &[(String, &Value)]) -> Vec<String> {
+    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    for (index, (path, port)) in ports.iter().enumerate() {
+        let (name, number, protocol) =
+            (port.text("name"), port.int("containerPort"), port.text("protocol"));
+        let (address, outer) = (port.text("hostIP"), port.int("hostPort"));
+        if !address.is_empty() && outer == 0 {
+            all.push(format!(
+                "{path}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{address}}}"
+            ));
+        }
+        for (first, other) in &ports[..index] {
+            if (other.int("containerPort"), other.text("protocol")) != (number, protocol) {
+                continue;
             }
+            let how = match (other.text("hostIP"), other.int("hostPort")) {
+                host if host == (address, outer) => "duplicate",
+                (_, theirs) if theirs == 0 || outer == 0 => "overlapping",
+                (ip, theirs) if theirs == outer && (ip.is_empty() || address.is_empty()) => {
+                    "dangerously ambiguous"
+                }
+                _ => continue,
+            };
+            all.push(format!("{path}: {how} port definition with {first}"));
+        }
+        let first = *names.entry(name).or_insert(path);
+        if !name.is_empty() && first != path {
+            all.push(format!(
+                "{path}: duplicate port name \"{name}\" with {first}, services and probes that select ports by name will use {first}"
+            ));
         }
     }
     all

@@ -26,6 +26,10 @@ pub(crate) struct ResourceClaimTemplate;
 impl Strategy for ResourceClaim {
     fn default(&self, object: &mut Value) {
         default_spec(object.child("spec"));
+        let devices = object.pointer_mut("/status/allocation/devices");
+        for result in devices.into_iter().flat_map(|devices| devices.items_mut("results")) {
+            default_tolerations(result);
+        }
     }
 
     fn prepare_create(&self, object: &mut Value) {
@@ -111,7 +115,11 @@ fn default_request(request: &mut Value) {
     if request.text("allocationMode") == "ExactCount" && request.int("count") == 0 {
         request.put("count", 1);
     }
-    for toleration in request.items_mut("tolerations") {
+    default_tolerations(request);
+}
+
+fn default_tolerations(owner: &mut Value) {
+    for toleration in owner.items_mut("tolerations") {
         toleration.default_text("operator", "Equal");
     }
 }

@@ -3,11 +3,13 @@
 use serde_json::Value;
 
 use super::claim::request_reference;
-use super::{ITEMS_MAX, configuration, each, each_unique, label_field, payload, pool_name};
+use super::{
+    ITEMS_MAX, configuration, each, each_unique, label_field, payload, pool_name, required_word,
+};
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::equality::same_at;
-use crate::kinds::look::Look;
+use crate::kinds::look::{Look, Repeats};
 use crate::kinds::pod::placement_check::node_selector;
 use crate::kinds::pod::volume_check::driver_name;
 
@@ -23,6 +25,7 @@ pub(super) fn validate(claim: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(each(status, "status", "devices", ITEMS_MAX, |device, path| {
         device_status(device, results, path)
     }));
+    errors.extend(repeated(status.list("devices"), "status.devices", id));
     let consumers = status.list("reservedFor");
     if !consumers.is_empty() && !status.has("allocation") {
         let detail = "may not be specified when `allocated` is not set";
@@ -53,9 +56,7 @@ fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
     let mut errors = each(devices, path, "results", ITEMS_MAX, |result, path| {
         [
             request_reference(requested, &result["request"], &format!("{path}.request")),
-            driver_name(result.text("driver"), &format!("{path}.driver")),
-            pool_name(result.text("pool"), &format!("{path}.pool")),
-            label_field(result, path, "device"),
+            device_name(result, path),
         ]
         .concat()
     });
@@ -63,7 +64,7 @@ fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
         let sources = ["FromClaim", "FromClass"];
         let reference = |name: &Value, path: &str| request_reference(requested, name, path);
         [
-            check::one_of(&format!("{path}.source"), config.text("source"), &sources),
+            required_word(config, path, "source", &sources),
             each(config, path, "requests", ITEMS_MAX, reference),
             configuration(config, path),
         ]
@@ -75,9 +76,30 @@ fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
     errors
 }
 
+fn device_name(owner: &Value, path: &str) -> Vec<FieldError> {
+    [
+        driver_name(owner.text("driver"), &format!("{path}.driver")),
+        pool_name(owner.text("pool"), &format!("{path}.pool")),
+        label_field(owner, path, "device"),
+    ]
+    .concat()
+}
+
+fn id(device: &Value) -> String {
+    let parts = ["driver", "pool", "device", "shareID"].map(|field| device.text(field));
+    parts.join("/").trim_end_matches('/').to_owned()
+}
+
+fn repeated(items: &[Value], path: &str, key: impl Fn(&Value) -> String) -> Vec<FieldError> {
+    let repeats = Repeats::of(items, &key);
+    let again = items.iter().enumerate().take(ITEMS_MAX).filter(|(at, _)| repeats.at(*at));
+    again
+        .map(|(at, item)| FieldError::duplicate(format!("{path}[{at}]"), &key(item).into()))
+        .collect()
+}
+
 fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldError> {
-    let id = |of: &Value| ["driver", "pool", "device"].map(|field| of.text(field)).join("/");
-    let mut errors = Vec::new();
+    let mut errors = device_name(device, path);
     if !results.iter().any(|result| id(result) == id(device)) {
         errors.push(check::invalid(path, &id(device), "must be an allocated device in the claim"));
     }
@@ -94,6 +116,8 @@ fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldErro
         }
     }
     errors.extend(each(network, &path, "ips", ADDRESSES_MAX, interface_address));
+    let text = |ip: &Value| ip.as_str().unwrap_or_default().to_owned();
+    errors.extend(repeated(network.list("ips"), &format!("{path}.ips"), text));
     errors
 }
 

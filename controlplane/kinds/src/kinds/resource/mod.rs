@@ -131,9 +131,15 @@ fn payload(value: &Value, path: &str) -> Option<FieldError> {
 /// The name of an attribute or capacity: a C identifier with an optional `domain/`.
 fn qualified_name(name: &str, path: &str) -> Vec<FieldError> {
     let (mut errors, id) = match name.split_once('/') {
+        // Kubernetes has no rule for more than one slash.
+        Some((_, id)) if id.contains('/') => return Vec::new(),
         Some((domain, id)) => (driver_name(domain, path), id),
         None => (Vec::new(), name),
     };
+    if id.is_empty() {
+        errors.push(FieldError::required(path, "name required"));
+        return errors;
+    }
     if id.len() > ID_BYTES_MAX {
         errors.push(check::too_long(path, ID_BYTES_MAX));
     }
@@ -142,12 +148,20 @@ fn qualified_name(name: &str, path: &str) -> Vec<FieldError> {
 }
 
 fn pool_name(name: &str, path: &str) -> Vec<FieldError> {
-    match name.len() {
-        0 => vec![FieldError::required(path, "")],
-        1..=POOL_NAME_BYTES_MAX => {
-            name.split('/').flat_map(|part| check::dns_subdomain(path, part)).collect()
-        }
-        _ => vec![check::too_long(path, POOL_NAME_BYTES_MAX)],
+    if name.is_empty() {
+        return vec![FieldError::required(path, "")];
+    }
+    let too_long =
+        (name.len() > POOL_NAME_BYTES_MAX).then(|| check::too_long(path, POOL_NAME_BYTES_MAX));
+    let parts = name.split('/').take(POOL_NAME_BYTES_MAX);
+    too_long.into_iter().chain(parts.flat_map(|part| check::dns_subdomain(path, part))).collect()
+}
+
+/// A field that must have one of some values.
+fn required_word(owner: &Value, path: &str, field: &str, words: &[&str]) -> Vec<FieldError> {
+    match owner.text(field) {
+        "" => check::required(path, owner, &[field]),
+        word => check::one_of(&format!("{path}.{field}"), word, words),
     }
 }
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, each, each_unique, label_field, pool_name,
-    qualified_name, taint_value,
+    qualified_name, required_word, taint_value,
 };
 use crate::cel::Version;
 use crate::field::FieldError;
@@ -37,6 +37,15 @@ impl Strategy for ResourceSlice {
         bump_generation_for("spec", object, old);
     }
 
+    fn stamp_times(&self, object: &mut Value, _old: &Value, now: Timestamp) {
+        let now = now.to_string();
+        for device in object.child("spec").items_mut("devices") {
+            for taint in device.items_mut("taints") {
+                taint.default_text("timeAdded", &now);
+            }
+        }
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = &object["spec"];
         let mut errors = driver_name(spec.text("driver"), "spec.driver");
@@ -57,7 +66,14 @@ impl Strategy for ResourceSlice {
         let required = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
                         `perDeviceNodeSelection` is required";
         errors.extend(node_selection(spec, "spec", required));
-        errors.extend(each_unique(spec, "spec", ("devices", "name"), DEVICES_MAX, |one, path| {
+        if spec.has("sharedCounters") && spec.has("devices") {
+            let detail = "only one of `sharedCounters` or `devices` is allowed";
+            errors.push(check::invalid("spec", "", detail));
+        }
+        let is_rich = |one: &Value| one.has("taints") || one.has("consumesCounters");
+        let most =
+            if spec.list("devices").iter().any(is_rich) { DEVICES_MAX / 2 } else { DEVICES_MAX };
+        errors.extend(each_unique(spec, "spec", ("devices", "name"), most, |one, path| {
             device(one, path, spec.flag(PER_DEVICE))
         }));
         errors.extend(counter_sets(spec, "spec", ("sharedCounters", "name"), COUNTER_SETS_MAX));
@@ -131,6 +147,11 @@ fn node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> 
                 ));
                 continue;
             }
+            Value::String(name) if name.is_empty() => {
+                let detail = "must be either unset or set to a non-empty string";
+                errors.push(check::invalid(path, name, detail));
+                continue;
+            }
             Value::String(name) => errors.extend(check::dns_subdomain(&path, name)),
             Value::Object(_) => {
                 errors.extend(node_selector(value, &path));
@@ -178,7 +199,7 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
         [
             check::qualified_name(&format!("{path}.key"), taint.text("key")),
             taint_value(taint, path),
-            check::one_of(&format!("{path}.effect"), taint.text("effect"), TAINT_EFFECTS),
+            required_word(taint, path, "effect", TAINT_EFFECTS),
         ]
         .concat()
     }));
@@ -200,24 +221,34 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
     errors
 }
 
-fn attribute(attribute: &Value, path: &str) -> Option<FieldError> {
+fn attribute(attribute: &Value, path: &str) -> Vec<FieldError> {
     const ONE: &str = "exactly one value must be specified";
-    let mut set = ["bool", "int", "string", "version"].into_iter().filter(|it| attribute.has(it));
-    let Some(field) = set.next() else { return Some(FieldError::required(path, ONE)) };
-    if set.next().is_some() {
-        return Some(FieldError::invalid(path, attribute, ONE));
-    }
-    let (text, path) = (attribute.text(field), format!("{path}.{field}"));
-    if field == "version" && Version::parse(text).is_err() {
+    let mut errors = Vec::new();
+    if let Some(version) =
+        attribute["version"].as_str().filter(|text| Version::parse(text).is_err())
+    {
         let detail = "must be a string compatible with semver.org spec 2.0.0";
-        return Some(check::invalid(path, text, detail));
+        errors.push(check::invalid(format!("{path}.version"), version, detail));
     }
-    (text.len() > ATTRIBUTE_BYTES_MAX).then(|| check::too_long(&path, ATTRIBUTE_BYTES_MAX))
+    for field in ["string", "version"] {
+        if attribute.text(field).len() > ATTRIBUTE_BYTES_MAX {
+            errors.push(check::too_long(&format!("{path}.{field}"), ATTRIBUTE_BYTES_MAX));
+        }
+    }
+    match ["bool", "int", "string", "version"].into_iter().filter(|it| attribute.has(it)).count() {
+        0 => errors.push(FieldError::required(path, ONE)),
+        1 => {}
+        _ => errors.push(FieldError::invalid(path, attribute, ONE)),
+    }
+    errors
 }
 
 fn counter_sets(owner: &Value, path: &str, list: (&str, &str), max: usize) -> Vec<FieldError> {
     each_unique(owner, path, list, max, |set, path| {
-        let mut errors = label_field(set, path, list.1);
+        let mut errors = check::required(path, set, &[list.1]);
+        if errors.is_empty() {
+            errors = label_field(set, path, list.1);
+        }
         let (counters, path) = (set.entries("counters"), format!("{path}.counters"));
         match counters.len() {
             0 => errors.push(FieldError::required(path, "")),

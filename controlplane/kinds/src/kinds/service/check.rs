@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{is_externally_accessible, is_headless, needs_health_check_port};
 use crate::field::FieldError;
-use crate::kinds::look::{Look, Repeats};
+use crate::kinds::look::Look;
 use crate::kinds::{check, golang};
 
 // Differs from Kubernetes: which no longer refuses this port. Load balancers here use the nodes' addresses.
@@ -29,10 +29,6 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     errors.extend(ports(spec));
     errors.extend(check::labels("spec.selector", spec, "selector"));
     errors.extend(session_affinity(spec));
-    errors.extend(cluster_ips(spec));
-    if errors.is_empty() {
-        errors.extend(single_stack(spec));
-    }
     for (index, ip) in spec.list("externalIPs").iter().enumerate() {
         let (path, ip) = (format!("spec.externalIPs[{index}]"), ip.as_str().unwrap_or(""));
         let wrong = check::ip(&path, ip);
@@ -158,103 +154,6 @@ fn session_affinity(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn cluster_ips(spec: &Value) -> Vec<FieldError> {
-    if spec.text("type") == "ExternalName" {
-        return Vec::new();
-    }
-    let mut errors = Vec::new();
-    let path = "spec.clusterIPs";
-    let (ip, all) = (spec.text("clusterIP"), spec.list("clusterIPs"));
-    let shown = spec.get_or_null("clusterIPs");
-    match (ip, all.first()) {
-        ("", None) => {}
-        ("", Some(_)) => {
-            let detail = "must be empty when `clusterIP` is not specified";
-            errors.push(FieldError::invalid(path, shown, detail));
-        }
-        (_, None) => errors.push(FieldError::required(path, "")),
-        (ip, Some(first)) if first != ip => {
-            errors.push(FieldError::invalid(path, shown, "first value must match `clusterIP`"));
-        }
-        _ => {}
-    }
-    errors.extend(families(spec));
-    let mut bad = false;
-    for (index, ip) in all.iter().enumerate() {
-        if index == 0 && ip == "None" {
-            if all.len() > 1 {
-                bad = true;
-                let detail = "'None' must be the first and only value";
-                errors.push(FieldError::invalid(path, shown, detail));
-            }
-            continue;
-        }
-        let wrong = check::ip(&format!("{path}[{index}]"), ip.as_str().unwrap_or(""));
-        bad |= !wrong.is_empty();
-        errors.extend(wrong);
-    }
-    if all.len() > 2 {
-        errors.push(FieldError::invalid(path, shown, "may only hold up to 2 values"));
-    }
-    if bad {
-        return errors;
-    }
-    let six = |ip: &Value| ip.as_str().is_some_and(check::is_ipv6);
-    if all.len() == 2 && all.iter().filter(|ip| six(ip)).count() != 1 {
-        let detail = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid(path, shown, detail));
-    }
-    if errors.is_empty() && !is_headless(spec) {
-        for (index, (ip, family)) in all.iter().zip(spec.list("ipFamilies")).enumerate() {
-            let wanted = if six(ip) { "IPv6" } else { "IPv4" };
-            if family != wanted {
-                let family = family.as_str().unwrap_or("");
-                let detail =
-                    format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
-                errors.push(FieldError::invalid(format!("{path}[{index}]"), ip, &detail));
-            }
-        }
-    }
-    errors
-}
-
-fn families(spec: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let families = spec.list("ipFamilies");
-    let repeats = Repeats::of(families, ToString::to_string);
-    for (index, family) in families.iter().enumerate() {
-        let path = format!("spec.ipFamilies[{index}]");
-        errors.extend(check::one_of(&path, family.as_str().unwrap_or(""), &["IPv4", "IPv6"]));
-        if repeats.at(index) {
-            errors.push(FieldError::duplicate(path, family));
-        }
-    }
-    if spec.has("ipFamilyPolicy") {
-        let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-        errors.extend(check::one_of("spec.ipFamilyPolicy", spec.text("ipFamilyPolicy"), &policies));
-    }
-    errors
-}
-
-/// The cluster has a range of IPv4 addresses only. A headless service without a selector needs none.
-fn single_stack(spec: &Value) -> Vec<FieldError> {
-    if spec.text("type") == "ExternalName" || (is_headless(spec) && spec.size("selector") == 0) {
-        return Vec::new();
-    }
-    let mut errors = Vec::new();
-    if spec.text("ipFamilyPolicy") == "RequireDualStack" {
-        let detail = "this cluster is not configured for dual-stack services";
-        errors.push(check::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
-    }
-    for (index, family) in
-        spec.list("ipFamilies").iter().enumerate().filter(|(_, one)| *one == "IPv6")
-    {
-        let path = format!("spec.ipFamilies[{index}]");
-        errors.push(FieldError::invalid(path, family, "not configured on this cluster"));
-    }
-    errors
-}
-
 fn node_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
@@ -361,9 +260,8 @@ fn traffic(spec: &Value) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
-    use super::*;
     use crate::kind::Strategy;
     use crate::kinds::service::Service;
 
@@ -371,7 +269,7 @@ mod tests {
         let mut object = json!({"spec": spec});
         Service.default(&mut object);
         Service.prepare_create(&mut object);
-        service(&object).iter().map(ToString::to_string).collect()
+        Service.validate_create(&object).iter().map(ToString::to_string).collect()
     }
 
     #[test]

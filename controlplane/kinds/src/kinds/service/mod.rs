@@ -5,6 +5,7 @@
 //! `clusterIP` is the first of `clusterIPs`; a client may set either, and both must agree after.
 
 mod check;
+mod families;
 mod update_check;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +73,7 @@ impl Strategy for Service {
         if !ip.is_empty() && spec.list("clusterIPs").is_empty() {
             spec.put("clusterIPs", vec![ip]);
         }
-        default_families(spec);
+        families::default(spec, &Value::Null);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
@@ -82,7 +83,7 @@ impl Strategy for Service {
         agree_on_cluster_ip(spec, before);
         drop_what_the_type_lost(spec, before);
         keep_what_was_allocated(spec, before);
-        default_families(spec);
+        families::default(spec, before);
         if spec.text("type") != "LoadBalancer" {
             object.child("status").put("loadBalancer", json!({}));
         }
@@ -98,11 +99,13 @@ impl Strategy for Service {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        check::service(object)
+        let errors = families::validate(&object["spec"], &Value::Null);
+        if errors.is_empty() { check::service(object) } else { errors }
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        update_check::update(object, old)
+        let errors = families::validate(&object["spec"], &old["spec"]);
+        if errors.is_empty() { update_check::update(object, old) } else { errors }
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
@@ -127,6 +130,11 @@ impl Strategy for Service {
                     all.push(format!("spec.{field} is ignored for headless services"));
                 }
             }
+        }
+        all.extend(super::check::ip_warning("spec.loadBalancerIP", spec.text("loadBalancerIP")));
+        for (index, ip) in spec.list("externalIPs").iter().enumerate() {
+            let path = format!("spec.externalIPs[{index}]");
+            all.extend(super::check::ip_warning(&path, ip.as_str().unwrap_or_default()));
         }
         if kind != "ExternalName" && !spec.text("externalName").is_empty() {
             all.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".into());
@@ -206,37 +214,6 @@ pub(crate) fn is_externally_accessible(spec: &Value) -> bool {
         "LoadBalancer" | "NodePort" => true,
         "ClusterIP" => !spec.list("externalIPs").is_empty(),
         _ => false,
-    }
-}
-
-/// The IP families of a service in a cluster that has IPv4 services. An ExternalName has no families,
-/// and no policy for internal traffic.
-fn default_families(spec: &mut Value) {
-    if !needs_cluster_ip(spec) {
-        if matches!(spec.text("internalTrafficPolicy"), "Cluster" | "Local") {
-            spec.drop_field("internalTrafficPolicy");
-        }
-        return;
-    }
-    let selects = spec.size("selector") > 0;
-    if is_headless(spec) && !selects {
-        spec.default_to("ipFamilyPolicy", "RequireDualStack");
-        let mut families = spec.list("ipFamilies").to_vec();
-        if families.is_empty() {
-            families.push("IPv4".into());
-        }
-        if families.len() == 1 && spec.text("ipFamilyPolicy") != "SingleStack" {
-            let other = if families.iter().any(|one| one == "IPv4") { "IPv6" } else { "IPv4" };
-            families.push(other.into());
-        }
-        spec.put("ipFamilies", families);
-        return;
-    }
-    spec.default_to("ipFamilyPolicy", "SingleStack");
-    if spec.list("ipFamilies").is_empty() {
-        let six = |ip: &Value| ip.as_str().is_some_and(super::check::is_ipv6);
-        let family = if spec.list("clusterIPs").first().is_some_and(six) { "IPv6" } else { "IPv4" };
-        spec.put("ipFamilies", vec![family]);
     }
 }
 

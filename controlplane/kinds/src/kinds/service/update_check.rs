@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::needs_health_check_port;
+use super::{is_headless, needs_health_check_port};
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, same};
@@ -16,7 +16,9 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if spec.text("type") != "ExternalName" && before.text("type") != "ExternalName" {
         errors.extend(kept_addresses(spec, before));
-        errors.extend(kept_families(spec, before));
+        if !is_headless(spec) && !is_headless(before) {
+            errors.extend(kept_families(spec, before));
+        }
     }
     if spec.text("type") == "LoadBalancer"
         && before.text("type") == "LoadBalancer"

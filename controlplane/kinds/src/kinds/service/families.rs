@@ -1,0 +1,180 @@
+//! The IP families of a Service, in a cluster whose range of service addresses is IPv4.
+//!
+//! Kubernetes settles them before it validates the rest, in stages that each end the request, so these
+//! errors come alone. Families are filled in only where they would be: an error shows what was sent.
+
+use serde_json::Value;
+
+use super::{is_headless, needs_cluster_ip};
+use crate::field::FieldError;
+use crate::kinds::check;
+use crate::kinds::look::{EditFields, Look, Repeats};
+
+const POLICY: &str = "ipFamilyPolicy";
+/// The two lists, and what errors call an item and several.
+const LISTS: [(&str, &str, &str); 2] =
+    [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
+
+/// A headless Service without a selector needs no range, and may have any families.
+fn is_free(spec: &Value) -> bool {
+    spec.text("clusterIP") == "None" && spec.size("selector") == 0
+}
+
+/// Fills in the policy and the families. `before` is null for a new Service. An ExternalName has
+/// neither, and no policy for internal traffic.
+pub(super) fn default(spec: &mut Value, before: &Value) {
+    if !needs_cluster_ip(spec) {
+        if matches!(spec.text("internalTrafficPolicy"), "Cluster" | "Local") {
+            spec.drop_field("internalTrafficPolicy");
+        }
+        return;
+    }
+    let usual = if is_free(spec) { "RequireDualStack" } else { "SingleStack" };
+    spec.default_to(POLICY, before[POLICY].as_str().unwrap_or(usual));
+    let is_single = spec.text(POLICY) == "SingleStack";
+    for (list, ..) in LISTS {
+        if is_single && before.list(list).len() > 1 && spec[list] == before[list] {
+            spec.put(list, before.list(list)[..1].to_vec());
+        }
+    }
+    if !validate(spec, before).is_empty() {
+        return;
+    }
+    let mut families = spec.list("ipFamilies").to_vec();
+    if families.is_empty() {
+        families.push("IPv4".into());
+    }
+    if is_free(spec) && families.len() == 1 && !is_single {
+        families.push(if families[0] == "IPv4" { "IPv6" } else { "IPv4" }.into());
+    }
+    spec.put("ipFamilies", families);
+}
+
+/// The errors of the first stage that has any.
+pub(super) fn validate(spec: &Value, before: &Value) -> Vec<FieldError> {
+    if !needs_cluster_ip(spec) {
+        return Vec::new();
+    }
+    let stages = [cluster_ips(spec), against_policy(spec, before), against_cluster(spec)];
+    stages.into_iter().find(|errors| !errors.is_empty()).unwrap_or_default()
+}
+
+fn against_policy(spec: &Value, before: &Value) -> Vec<FieldError> {
+    let (mut errors, policy) = (Vec::new(), spec.text(POLICY));
+    for (list, one, several) in LISTS {
+        let count = spec.list(list).len();
+        let detail = match policy {
+            "SingleStack" if count == 2 => format!(
+                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {several} are specified"
+            ),
+            "RequireDualStack" | "PreferDualStack"
+                if (1..before.list(list).len()).contains(&count) =>
+            {
+                format!("must be 'SingleStack' to release the secondary {one}")
+            }
+            _ => continue,
+        };
+        errors.push(check::invalid("spec.ipFamilyPolicy", policy, &detail));
+    }
+    let without_family =
+        spec.list("clusterIPs").iter().enumerate().skip(spec.list("ipFamilies").len());
+    for (index, _) in without_family.filter(|(_, ip)| ip.as_str().is_some_and(check::is_ipv6)) {
+        let (path, detail) =
+            (format!("spec.clusterIPs[{index}]"), "IPv6 is not configured on this cluster");
+        errors.push(FieldError::invalid(path, &spec["clusterIPs"], detail));
+    }
+    errors
+}
+
+fn against_cluster(spec: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    if is_free(spec) {
+        return errors;
+    }
+    if spec.text(POLICY) == "RequireDualStack" {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(check::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
+    }
+    for (index, family) in
+        spec.list("ipFamilies").iter().enumerate().filter(|(_, one)| *one == "IPv6")
+    {
+        let path = format!("spec.ipFamilies[{index}]");
+        errors.push(FieldError::invalid(path, family, "not configured on this cluster"));
+    }
+    errors
+}
+
+fn cluster_ips(spec: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let path = "spec.clusterIPs";
+    let (ip, all) = (spec.text("clusterIP"), spec.list("clusterIPs"));
+    let shown = spec.get_or_null("clusterIPs");
+    match (ip, all.first()) {
+        ("", None) => {}
+        ("", Some(_)) => {
+            let detail = "must be empty when `clusterIP` is not specified";
+            errors.push(FieldError::invalid(path, shown, detail));
+        }
+        (_, None) => errors.push(FieldError::required(path, "")),
+        (ip, Some(first)) if first != ip => {
+            errors.push(FieldError::invalid(path, shown, "first value must match `clusterIP`"));
+        }
+        _ => {}
+    }
+    errors.extend(families(spec));
+    let mut bad = false;
+    for (index, ip) in all.iter().enumerate() {
+        if index == 0 && ip == "None" {
+            if all.len() > 1 {
+                bad = true;
+                let detail = "'None' must be the first and only value";
+                errors.push(FieldError::invalid(path, shown, detail));
+            }
+            continue;
+        }
+        let wrong = check::ip(&format!("{path}[{index}]"), ip.as_str().unwrap_or(""));
+        bad |= !wrong.is_empty();
+        errors.extend(wrong);
+    }
+    if all.len() > 2 {
+        errors.push(FieldError::invalid(path, shown, "may only hold up to 2 values"));
+    }
+    if bad {
+        return errors;
+    }
+    let six = |ip: &Value| ip.as_str().is_some_and(check::is_ipv6);
+    if all.len() == 2 && all.iter().filter(|ip| six(ip)).count() != 1 {
+        let detail = "may specify no more than one IP for each IP family";
+        errors.push(FieldError::invalid(path, shown, detail));
+    }
+    if !is_headless(spec) {
+        for (index, (ip, family)) in all.iter().zip(spec.list("ipFamilies")).enumerate() {
+            let other = if six(ip) { "IPv4" } else { "IPv6" };
+            if family == other {
+                let family = family.as_str().unwrap_or("");
+                let detail =
+                    format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
+                errors.push(FieldError::invalid(format!("{path}[{index}]"), ip, &detail));
+            }
+        }
+    }
+    errors
+}
+
+fn families(spec: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let families = spec.list("ipFamilies");
+    let repeats = Repeats::of(families, ToString::to_string);
+    for (index, family) in families.iter().enumerate() {
+        let path = format!("spec.ipFamilies[{index}]");
+        errors.extend(check::one_of(&path, family.as_str().unwrap_or(""), &["IPv4", "IPv6"]));
+        if repeats.at(index) {
+            errors.push(FieldError::duplicate(path, family));
+        }
+    }
+    if spec.has("ipFamilyPolicy") {
+        let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
+        errors.extend(check::one_of("spec.ipFamilyPolicy", spec.text("ipFamilyPolicy"), &policies));
+    }
+    errors
+}
