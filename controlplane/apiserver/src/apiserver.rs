@@ -220,6 +220,7 @@ impl Backend {
     ) -> Result<Self, StartError> {
         let keys = Arc::new(token_keys(config, pki)?);
         let registry = registry(config, shutdown)?;
+        registry.disable(&config.disabled_kinds);
         let policy = policy_of(config, &registry);
         let policies = config.admission.policies()?;
         for (group, plural, view) in policies.views() {

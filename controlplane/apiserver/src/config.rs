@@ -8,6 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_meta::kind::Kind;
+
 use crate::admission::AdmissionConfig;
 use crate::audit::AuditConfig;
 use crate::authn::AuthenticationConfig;
@@ -101,6 +103,8 @@ pub struct Config {
     pub etcd_prefix: String,
     /// How long a request may take, unless it is a watch or a stream.
     pub request_timeout: Duration,
+    /// Built-in resources that are neither served nor shown in discovery.
+    pub disabled_kinds: Vec<&'static Kind>,
 }
 
 impl Default for Config {
@@ -138,6 +142,7 @@ impl Default for Config {
             bootstrap_token_auth: true,
             etcd_prefix: "/registry".into(),
             request_timeout: Duration::from_secs(60),
+            disabled_kinds: Vec::new(),
         }
     }
 }

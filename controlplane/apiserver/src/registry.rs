@@ -37,6 +37,7 @@ const PROBE_PERIOD: Duration = Duration::from_millis(200);
 pub struct Registry {
     client: Client,
     catalogue: RwLock<Arc<Catalogue>>,
+    disabled: RwLock<Vec<&'static Kind>>,
     caches: RwLock<BTreeMap<&'static str, Running>>,
     asks_progress: Arc<AtomicBool>,
     leases: LeasePool,
@@ -75,6 +76,7 @@ impl Registry {
         Ok(Arc::new(Self {
             client,
             catalogue: RwLock::default(),
+            disabled: RwLock::default(),
             caches: RwLock::new(caches),
             asks_progress,
             leases: LeasePool::new(EVENT_TTL_SECONDS),
@@ -84,6 +86,13 @@ impl Registry {
             history: OnceLock::new(),
             shutdown,
         }))
+    }
+
+    /// Takes built-in kinds out of the catalogue. Their caches stay, because admission and bootstrap
+    /// use them. To be called before [`Registry::run`].
+    pub(crate) fn disable(&self, kinds: &[&'static Kind]) {
+        *self.disabled.write() = kinds.to_vec();
+        *self.catalogue.write() = Arc::new(Catalogue::without(kinds, Vec::new()));
     }
 
     /// Keeps `view` up to date with the objects of a kind. To be called before [`Registry::run`].
@@ -155,7 +164,7 @@ impl Registry {
                 Running { cache, stop: self.shutdown.child(), identity, start: Once::new() },
             );
         }
-        let catalogue = Arc::new(Catalogue::with(custom));
+        let catalogue = Arc::new(Catalogue::without(&self.disabled.read(), custom));
         let mut gone = Vec::new();
         {
             let mut caches = self.caches.write();

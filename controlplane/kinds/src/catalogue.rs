@@ -26,13 +26,19 @@ impl Default for Catalogue {
 
 impl Catalogue {
     /// The same with custom kinds. One that has the place of the program's own is left out.
-    pub fn with(mut custom: Vec<Arc<Kind>>) -> Self {
+    pub fn with(custom: Vec<Arc<Kind>>) -> Self {
+        Self::without(&[], custom)
+    }
+
+    /// The same without the built-in kinds that are `disabled`.
+    pub fn without(disabled: &[&'static Kind], mut custom: Vec<Arc<Kind>>) -> Self {
         custom.sort_by(|a, b| {
             let groups = a.group.cmp(b.group);
             groups.then(by_priority(a.version, b.version)).then(a.plural.cmp(b.plural))
         });
         let mut all = Self { kinds: Vec::new(), places: BTreeMap::new() };
-        let own = KINDS.iter().map(KindRef::BuiltIn);
+        let is_enabled = |kind: &&Kind| !disabled.iter().any(|off| std::ptr::eq(*off, *kind));
+        let own = KINDS.iter().filter(is_enabled).map(KindRef::BuiltIn);
         for kind in own.chain(custom.into_iter().map(KindRef::Custom)) {
             let place = (kind.group, kind.version, kind.plural);
             if let std::collections::btree_map::Entry::Vacant(vacant) = all.places.entry(place) {

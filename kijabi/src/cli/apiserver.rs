@@ -9,7 +9,7 @@ use kijabi_apiserver::authz::{AuthorizationConfig, Mode, WebhookConfig};
 use kijabi_apiserver::certificates::TlsConfig;
 use kijabi_apiserver::{ClusterDefaults, Config};
 
-use super::kube::boolean;
+use super::kube::{apis, boolean};
 use super::{Apiserver, duration};
 use crate::testing::Controllers;
 
@@ -44,6 +44,10 @@ pub(crate) struct StandaloneFlags {
     /// The only admission plugins to run, separated by commas.
     #[arg(long, conflicts_with_all = ["enable_admission_plugins", "disable_admission_plugins"])]
     admission_control: Option<String>,
+    /// APIs to turn off and on, separated by commas: batch/v1=false, apps/v1/daemonsets=false,
+    /// api/all=false,api/v1=true.
+    #[arg(long)]
+    runtime_config: Vec<String>,
     /// What all keys in the store begin with.
     #[arg(long, default_value = "/registry")]
     etcd_prefix: String,
@@ -166,6 +170,7 @@ impl Apiserver {
             bootstrap_token_auth: own.enable_bootstrap_token_auth,
             etcd_prefix: own.etcd_prefix.clone(),
             request_timeout: own.request_timeout,
+            disabled_kinds: apis::disabled(&own.runtime_config.join(","))?,
             cluster_defaults: match own.cluster_defaults.as_str() {
                 "always" => ClusterDefaults::Always,
                 "never" => ClusterDefaults::Never,

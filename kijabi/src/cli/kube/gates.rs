@@ -1,74 +1,32 @@
-//! `--feature-gates` and `--runtime-config`. Neither changes what is served: a wish that is met anyway
-//! passes, and any other gets a warning or is refused.
+//! `--feature-gates`. A gate is accepted at the value that Kijabi implements, as `gates.txt` has it.
 
-use anyhow::{anyhow, ensure};
-use kijabi_meta::catalogue::KINDS;
+use anyhow::{anyhow, bail};
 
-use super::table::boolean;
+use super::table::{boolean, parse};
 
-/// Gates whose features are always on.
-const ON: [&str; 15] = [
-    "APIPriorityAndFairness",
-    "CRDValidationRatcheting",
-    "CustomResourceFieldSelectors",
-    "CustomResourceValidationExpressions",
-    "DynamicResourceAllocation",
-    "ImageVolume",
-    "InPlacePodVerticalScaling",
-    "MultiCIDRServiceAllocator",
-    "MutatingAdmissionPolicy",
-    "RotateKubeletServerCertificate",
-    "SidecarContainers",
-    "UserNamespacesSupport",
-    "ValidatingAdmissionPolicy",
-    "VolumeAttributesClass",
-    "WatchList",
-];
-
-fn pairs(list: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+/// The keys and values of `a=1,b,c=2`.
+pub(super) fn pairs(list: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let all = list.split(',').map(str::trim).filter(|pair| !pair.is_empty());
     all.map(|pair| pair.split_once('=').map_or((pair, None), |(a, b)| (a.trim(), Some(b.trim()))))
 }
 
-// Differs from Kubernetes: gates cannot be switched, and the name of one is not checked.
-/// The warning about a value of `--feature-gates`, if it needs one.
-pub(super) fn feature_gates(list: &str) -> anyhow::Result<Option<String>> {
-    let mut unmet = Vec::new();
+// Differs from Kubernetes: gates cannot be switched.
+/// The warnings about a value of `--feature-gates`, or its refusal.
+pub(super) fn feature_gates(list: &str) -> anyhow::Result<Vec<String>> {
+    let (rows, mut warnings) = (parse([include_str!("gates.txt")]), Vec::new());
     for (gate, value) in pairs(list) {
         let is_on = boolean(value.unwrap_or_default())
             .map_err(|why| anyhow!("invalid value for {gate} in --feature-gates: {why}"))?;
         let gate = gate.strip_prefix("kube:").unwrap_or(gate);
-        let is_met = if is_on { ON.contains(&gate) } else { gate == "AllAlpha" };
-        if !is_met {
-            unmet.push(format!("{gate}={is_on}"));
+        let Some(row) = rows.iter().find(|row| row.name == gate) else {
+            bail!("--feature-gates: Kubernetes 1.36 has no gate {gate}");
+        };
+        let given = format!("--feature-gates={gate}={is_on}");
+        match (row.verdict(), is_on) {
+            (("on", _), true) | (("off", _), false) | (("accept", _), _) => {}
+            (("warn", why), _) => warnings.push(format!("{given} has no effect: {why}")),
+            ((_, why), _) => bail!("{given} is not supported: {why}"),
         }
     }
-    let why = "gates cannot be switched; features are as by default in Kubernetes 1.36";
-    Ok((!unmet.is_empty())
-        .then(|| format!("--feature-gates={} has no effect: {why}", unmet.join(","))))
-}
-
-/// The warning about a value of `--runtime-config`. An API that would stay on is refused.
-pub(super) fn runtime_config(list: &str) -> anyhow::Result<Option<String>> {
-    let mut unmet = Vec::new();
-    for (api, value) in pairs(list) {
-        let is_on = boolean(value.filter(|value| !value.is_empty()).unwrap_or("true"))
-            .map_err(|why| anyhow!("invalid value for {api} in --runtime-config: {why}"))?;
-        let name = api.strip_prefix("api/").unwrap_or(api);
-        let is_served = matches!(name, "all" | "ga")
-            || KINDS.iter().any(|kind| {
-                let version = kind.api_version();
-                version == name || format!("{version}/{}", kind.plural) == name
-            });
-        ensure!(
-            is_on || !is_served,
-            "--runtime-config={api}=false is not supported: the API would still be served"
-        );
-        if is_on && (!is_served || name == "all") {
-            unmet.push(api);
-        }
-    }
-    let why = "only the APIs that are on by default in Kubernetes 1.36 are served";
-    Ok((!unmet.is_empty())
-        .then(|| format!("--runtime-config={} has no effect: {why}", unmet.join(","))))
+    Ok(warnings)
 }

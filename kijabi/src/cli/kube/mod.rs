@@ -4,6 +4,7 @@
 //! Flags with a setting are passed on to the parser. Every other flag of Kubernetes is in a table that
 //! says whether it gets a warning or is refused.
 
+pub(super) mod apis;
 mod gates;
 mod table;
 #[cfg(test)]
@@ -134,7 +135,10 @@ fn translate(command: &str, arguments: Vec<OsString>) -> anyhow::Result<Translat
                     .with_context(|| format!("invalid value {value:?} for --v"))?;
             }
             ("feature-gates", None) => out.warnings.extend(gates::feature_gates(&value)?),
-            (_, None) => out.warnings.extend(gates::runtime_config(&value)?),
+            (_, None) => {
+                out.warnings.extend(apis::warning(&value)?);
+                out.arguments.push(format!("--{name}={value}").into());
+            }
         }
     }
     if verbosity >= 4 && !has(&out.arguments, "log") {

@@ -22,6 +22,11 @@ pub(super) fn rows(command: &str) -> Vec<Row> {
         "controller-manager" => vec![common, components, include_str!("controllers.txt")],
         _ => Vec::new(),
     };
+    parse(tables)
+}
+
+/// The rows of tables: indented words below headings.
+pub(super) fn parse(tables: impl IntoIterator<Item = &'static str>) -> Vec<Row> {
     let (mut rows, mut heading) = (Vec::new(), "");
     for line in tables.into_iter().flat_map(str::lines) {
         if !line.starts_with(' ') {
@@ -67,10 +72,15 @@ impl Row {
         Ok(value.is_empty() || first.unwrap_or(value) == own)
     }
 
+    /// The two parts of the heading.
+    pub(super) fn verdict(&self) -> (&'static str, &'static str) {
+        self.heading.split_once(": ").unwrap_or_default()
+    }
+
     /// The warning about a value that is not met, or the refusal.
     pub(super) fn unmet(&self, value: &str) -> anyhow::Result<String> {
         let name = self.name;
-        let (verdict, why) = self.heading.split_once(": ").unwrap_or_default();
+        let (verdict, why) = self.verdict();
         ensure!(verdict == "warn", "--{name} is not supported: {why}");
         if (name, value) == ("audit-log-mode", "blocking-strict") {
             bail!(

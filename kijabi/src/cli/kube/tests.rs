@@ -43,7 +43,8 @@ fn kubeadms_flags_all_take_effect() {
         --requestheader-username-headers=X-Remote-User --secure-port=1 --secure-port=6443 \
         --tls-cert-file=a.crt --tls-private-key-file=a.key --profiling=false --request-timeout=300s \
         --service-account-lookup --tls_min_version VersionTLS13 --anonymous-auth=False -v 2 \
-        --storage-backend=etcd3 --event-ttl=1h0m0s --audit-log-path= --runtime-config=api/alpha=false";
+        --storage-backend=etcd3 --event-ttl=1h0m0s --audit-log-path= --runtime-config=api/alpha=false \
+        --feature-gates=RotateKubeletServerCertificate=true,KubeletInUserNamespace=true,KMSv1=false";
     assert_eq!(warnings(line), [""; 0]);
     let config = apiserver(line).unwrap();
     assert_eq!(config.authorization.modes, [Mode::Node, Mode::Rbac]);
@@ -59,8 +60,8 @@ fn what_has_no_effect_is_told() {
     for (line, text) in [
         ("--profiling", "--profiling=true has no effect: there is no Go profiler"),
         ("--watch-cache-sizes pods#0", "--watch-cache-sizes=pods#0 has no effect"),
-        ("--feature-gates=WatchList=true,KMSv1=true", "--feature-gates=KMSv1=true has no effect"),
-        ("--runtime-config=apps/v1,a.io/v1alpha1=true", "--runtime-config=a.io/v1alpha1 has no"),
+        ("--feature-gates=WatchList=true,AtomicFIFO=false", "--feature-gates=AtomicFIFO=false has"),
+        ("--runtime-config=apps/v1,batch/v2alpha1=true", "--runtime-config=batch/v2alpha1: alpha"),
     ] {
         let told = warnings(line);
         assert!(told.len() == 1 && told[0].starts_with(text), "{line}: {told:?}");
@@ -75,7 +76,12 @@ fn a_wrong_or_unsafe_flag_ends_the_start_with_one_line_that_names_it() {
         "--authorization-mode=ABAC",
         "--authorization-mode=Webhook",
         "--authorization-webhook-config-file=a",
-        "--runtime-config=batch/v1=false",
+        "--runtime-config=api/all=false",
+        "--runtime-config=example.com/v1=false",
+        "--runtime-config=batch/v1/job=false",
+        "--feature-gates=KMSv1=true",
+        "--feature-gates=WatchList=false",
+        "--feature-gates=NoSuchGate=true",
         "--feature-gates=WatchList",
         "--event-ttl=soon",
         "--profiling=maybe",
