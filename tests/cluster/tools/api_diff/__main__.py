@@ -5,17 +5,20 @@ Neither runs controllers, so objects change only when a suite changes them.
 
 import argparse
 import importlib
+import json
 import subprocess
 from pathlib import Path
 
 from harness.servers import Servers
 
 from . import recording, report
+from .cache import Cache
 from .client import Side, start_kijabi
 from .compare import CLASSES
 from .run import Run
 
-SUITES = "discovery mutate custom cel access nodes tokens certificates admission guards files minimal".split()
+SUITES = """discovery mutate custom cel access nodes tokens certificates admission guards files minimal
+    patches apply options subresources errors configuration""".split()
 # Off in 1.34 and on in 1.36.
 GATES = """ClearingNominatedNodeNameAfterBinding ContainerRestartRules DRADeviceTaints DRAPartitionableDevices
     DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume
@@ -30,6 +33,11 @@ def start_kubernetes(servers: Servers, program: str, version: str) -> Side:
     return Side(servers.kube_apiserver(program, *flags))
 
 
+def differing(file: str) -> set[str]:
+    entries = map(json.loads, Path(file).read_text().splitlines())
+    return {entry["name"] for entry in entries if entry["kind"] != "WORDING"}
+
+
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="api_diff", description=__doc__)
     parser.add_argument("kube_apiserver", help="the path of the program")
@@ -37,6 +45,8 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--sample", type=float, default=1, help="mutate: the share of its cases to send")
     parser.add_argument("--seed", type=int, default=1, help="mutate: chooses the sample")
     parser.add_argument("--only", default="", help="mutate: a pattern for the names of objects in seeds.yaml")
+    parser.add_argument("--cache", type=Path, help="mutate: a file that keeps kube-apiserver's answers")
+    parser.add_argument("--again", type=differing, help="mutate: only the cases in this file of --out")
     parser.add_argument("--show", default="LAX,STRICT,CODE,OBJECT", help="of " + ",".join(CLASSES))
     parser.add_argument("--out", type=Path, help="a file for all differences with their requests")
     parser.add_argument("--record", action="store_true", help=f"mutate: rewrite {recording.FILE.name}")
@@ -49,12 +59,12 @@ def main() -> None:
     with Servers() as servers:
         real = start_kubernetes(servers, options.kube_apiserver, version)
         log = servers.enter_context(options.out.open("w", buffering=1)) if options.out else None
-        run = Run(real, start_kijabi(servers), options, log)
+        run = Run(real, start_kijabi(servers), options, log, Cache(options.cache, [version, GATES]))
         for run.suite in options.suites:
             importlib.import_module(f"{__package__}.suites.{run.suite}").main(run)
             print(run.suite, dict(run.counts[run.suite]), flush=True)
     report.differences(run.differences, options.show.split(","))
-    report.total(run.counts)
+    report.total(run.counts, run.explained)
     if options.record:
         recording.write(version, run.verdicts)
 

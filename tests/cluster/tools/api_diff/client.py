@@ -52,6 +52,12 @@ class Side:
             parsed = raw.decode(errors="replace")
         return Answer(response.status, parsed, tuple(response.headers.get_all("Warning", ())))
 
+    def raw(self, method: str, path: str, body: Json = None, **options: Any) -> tuple[int, Json, bytes]:
+        """The status code, the headers and the bytes of an answer, on a new connection."""
+        self.connection = None
+        response = self._send(method, path, body, **options)
+        return response.status, response.headers, response.read()
+
     def _send(
         self,
         method: str,
@@ -74,7 +80,7 @@ class Side:
             lines += [("Impersonate-User", user), *(("Impersonate-Group", group) for group in groups)]
         if body is not None:
             if not isinstance(body, bytes):
-                body = (body if isinstance(body, str) else json.dumps(body)).encode()
+                body = (body if isinstance(body, str) else json.dumps(body, separators=(",", ":"))).encode()
             lines += [("Content-Type", type), ("Content-Length", str(len(body)))]
         self.connection.putrequest(method, path)
         for name, value in lines:
@@ -89,6 +95,6 @@ def start_kijabi(servers: Servers) -> Side:
         "--token-auth-file=" + servers.file("tokens.csv", f"{ADMIN_TOKEN},admin,1,system:masters"),
         "--service-account-issuer=https://kubernetes.default.svc",
         "--service-cluster-ip-range=10.96.0.0/16",
+        "--cluster-defaults=never",
     )
-    api.request("DELETE", "/apis/storage.k8s.io/v1/storageclasses/local-path", check=False)
     return Side(api)

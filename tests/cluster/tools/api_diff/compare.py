@@ -1,5 +1,6 @@
 """What differs between two answers to one request."""
 
+import functools
 import json
 import re
 from collections.abc import Iterator
@@ -32,6 +33,7 @@ class Difference(NamedTuple):
     ours: str
 
 
+@functools.lru_cache(maxsize=65536)
 def mask(text: str) -> str:
     return SERVICE_IP.sub("SERVICE-IP", GENERATED.sub(r"\1X", UID.sub("UID", NOW.sub("NOW", text))))
 
@@ -49,6 +51,9 @@ def normal(value: Json, key: str = "") -> Json:
         return "RV"
     if key in ("nodePort", "healthCheckNodePort") and isinstance(value, int) and 30000 <= value <= 32800:
         return "PORT"
+    # Go writes a large float without an exponent.
+    if isinstance(value, int) and abs(value) >= 2**63:
+        return float(value)
     return mask(value) if isinstance(value, str) else value
 
 
@@ -83,7 +88,10 @@ def causes(answer: Answer) -> set[tuple[str, str]]:
 
 
 def compare_objects(real: Json, ours: Json) -> Difference | None:
-    found = list(unequal(normal(real), normal(ours)))
+    real, ours = normal(real), normal(ours)
+    if json.dumps(real, sort_keys=True) == json.dumps(ours, sort_keys=True):
+        return None
+    found = list(unequal(real, ours))
     if not found:
         return None
     plain = [one for one in found if "managedFields" not in one[0]]

@@ -1,7 +1,7 @@
 """A sample of kube-apiserver's verdicts on the suite `mutate`, which needs no kube-apiserver to replay.
 
 A line of the file has the seed's name, the verb, the path and the value of the change, then the status code
-and, if that is a success, what the object then has at the path.
+and, if that is a success, what the object then has at the path. Cases that `known.py` explains are left out.
 """
 
 import itertools

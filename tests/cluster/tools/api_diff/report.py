@@ -27,8 +27,13 @@ def differences(found: list[tuple[str, Difference]], kinds: list[str], width: in
                 print(f"    {side}: {re.sub('a{20,}', 'a…a', SUBJECT.sub('', text))[:width]}")
 
 
-def total(counts: dict[str, Counter[str]]) -> None:
+def total(counts: dict[str, Counter[str]], explained: Counter[str]) -> None:
+    print("== EXPLAINED: see known.py")
+    for why, count in sorted(explained.items()):
+        print(f"{count:6} {why}")
     all_suites = sum(counts.values(), Counter())
-    judged = sum(all_suites[kind] for kind in ("SAME", *CLASSES))
+    judged = sum(all_suites[kind] for kind in ("SAME", "EXPLAINED", *CLASSES))
     agreed = all_suites["SAME"] + all_suites["WORDING"]
+    either = agreed + all_suites["EXPLAINED"]
     print(f"{agreed} of {judged} cases agree ({agreed / max(judged, 1):.2%})")
+    print(f"{either} agree or differ for a known reason ({either / max(judged, 1):.2%})")

@@ -11,8 +11,10 @@ import yaml
 
 from harness import eventually
 
+from .cache import Cache
 from .client import NO_ANSWER, Answer, Json, Side, ok
 from .compare import Difference, compare
+from .known import reason
 
 
 def root(api_version: str) -> str:
@@ -50,12 +52,16 @@ def make_namespace(side: Side, name: str, labels: dict[str, str] | None = None) 
 
 
 class Run:
-    def __init__(self, real: Side, ours: Side, options: argparse.Namespace, log: TextIO | None) -> None:
+    def __init__(
+        self, real: Side, ours: Side, options: argparse.Namespace, log: TextIO | None, cache: Cache
+    ) -> None:
+        self.cache = cache
         self.real, self.ours, self.sides = real, ours, (real, ours)
         self.options, self.log, self.suite = options, log, ""
         self.known = resources(real)
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.differences: list[tuple[str, Difference]] = []
+        self.explained: Counter[str] = Counter()
         self.verdicts: list[Json] = []
 
     def judge(self, name: str, real: Answer, ours: Answer, request: Json = None) -> tuple[Answer, Answer]:
@@ -63,11 +69,14 @@ class Run:
             self.counts[self.suite]["not judged"] += 1
             return real, ours
         found = compare(real, ours)
-        self.counts[self.suite][found.kind if found else "SAME"] += 1
-        if found:
+        why = found and found.kind != "WORDING" and reason(name, found)
+        self.counts[self.suite]["EXPLAINED" if why else found.kind if found else "SAME"] += 1
+        if why:
+            self.explained[why] += 1
+        elif found:
             self.differences.append((name, found))
         if found and self.log:
-            entry = {"suite": self.suite, "name": name, **found._asdict(), "request": request}
+            entry = {"suite": self.suite, "name": name, **found._asdict(), "why": why, "request": request}
             print(json.dumps(entry, default=repr), file=self.log)
         return real, ours
 

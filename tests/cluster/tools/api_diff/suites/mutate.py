@@ -5,8 +5,10 @@ import random
 import re
 import time
 
+from harness import eventually
+
 from .. import recording
-from ..client import APPLY, MERGE, Json, ok
+from ..client import APPLY, MERGE, Answer, Json, Side, ok
 from ..mutations import Schemas, Seed, changed, seeds
 from ..run import Run
 
@@ -41,10 +43,17 @@ def mutate(run: Run, schemas: Schemas, seed: Seed, verb: str, url: str, starts: 
                 "a{60,}", lambda found: f"a*{len(found[0])}", json.dumps(value, ensure_ascii=False)
             )
             title = f"{name} {verb} {dotted}={shown[:110]}"
-            real, _ = run.case(
-                title, method, f"{url}?dryRun=All", lambda side: changed(starts[side], path, value)
-            )
-            run.verdicts.append([name, verb, path, value, recording.outcome(real, path)])
+            if run.options.again is not None and title not in run.options.again:
+                continue
+
+            def send(side: Side) -> Answer:
+                return side(method, f"{url}?dryRun=All", changed(starts[side], path, value))
+
+            real = run.cache.answer([item, verb, path, value], lambda: send(run.real))
+            explained = run.explained.total()
+            run.judge(title, real, send(run.ours), request=[verb, path, value])
+            if run.explained.total() == explained:
+                run.verdicts.append([name, verb, path, value, recording.outcome(real, path)])
 
 
 def life_cycle(run: Run, item: Json, url: str) -> None:
@@ -64,6 +73,14 @@ def life_cycle(run: Run, item: Json, url: str) -> None:
     run.case(f"{name} delete", "DELETE", f"{url}?gracePeriodSeconds=0")
 
 
+def settle(run: Run, url: str) -> None:
+    """Waits until Kijabi has written the status, and then until neither side writes any more."""
+    eventually(lambda: any(run.ours("GET", url).body["status"].values()), f"the status of {url}")
+    before = None
+    while before != (before := run.both("GET", url)):
+        time.sleep(1)
+
+
 def main(run: Run) -> None:
     schemas, namespace = Schemas(run.real), run.namespace(recording.NAMESPACE)
     for name, seed in seeds().items():
@@ -75,7 +92,7 @@ def main(run: Run) -> None:
         if not all(map(ok, run.case(f"{name} stored", "POST", collection, item))):
             continue
         if item["kind"] in recording.SETTLED_BY_SERVER:
-            time.sleep(1)
+            settle(run, url)
         stored = {side: side("GET", url).body for side in run.sides}
         mutate(run, schemas, seed, "update", url, stored)
         if seed.status:
