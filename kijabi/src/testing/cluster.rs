@@ -16,6 +16,7 @@ use kijabi_server::Member;
 use rustix::process::{Pid, Signal, getppid, kill_process};
 use serde_json::Value;
 
+use super::saved::{self, Saved};
 use super::{Controllers, NODES, wait_for};
 use crate::run::{component, logging};
 
@@ -37,6 +38,12 @@ pub(crate) struct TestCluster {
     /// Keep the history of objects, for `kijabi history`, `at` and `undo`.
     #[arg(long)]
     history: bool,
+    /// Start with the objects of a cluster that was saved to this file.
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Save the cluster to this file at its end, unless the command fails.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
     /// Run this with KUBECONFIG set and end with its exit status. Without a command, the kubeconfig is
     /// printed as one line of JSON and the cluster runs until its parent process ends.
     #[arg(last = true)]
@@ -48,6 +55,7 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
     let parent = getppid();
     // The output is the command's: by default the cluster speaks of errors only.
     logging::start(if log == "info" { "error" } else { log })?;
+    args.save.as_deref().map(saved::check_target).transpose()?;
     let base = if args.in_memory { PathBuf::from("/dev/shm") } else { std::env::temp_dir() };
     let directory = tempfile::Builder::new().prefix("kijabi-").tempdir_in(&base);
     let directory =
@@ -76,7 +84,9 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
 }
 
 async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> anyhow::Result<i32> {
+    let prepared = args.from.as_deref().map(Saved::read).transpose()?;
     let socket = format!("unix://{}", data.join("store.sock").display());
+    let pki = data.join("pki");
     let store = kijabi_server::Config {
         data_dir: data.join("store"),
         listen_client_urls: vec![socket.clone()],
@@ -85,8 +95,8 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
     };
     let mut config = kijabi_apiserver::Config {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
-        etcd_endpoints: vec![socket],
-        pki_dir: data.join("pki"),
+        etcd_endpoints: vec![socket.clone()],
+        pki_dir: pki.clone(),
         cluster_defaults: ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
@@ -99,9 +109,15 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
     }
     let member = Member::start(store).await?;
     let ended = async {
+        if let Some(prepared) = prepared {
+            prepared.restore(&socket, &pki).await.context("cannot load the saved cluster")?;
+        }
         let server = ApiServer::start(config).await?;
         let ended = with_server(args, data, &server, shutdown).await;
         server.shutdown().await;
+        if let (Ok(0), Some(path)) = (&ended, &args.save) {
+            Saved::take(&socket, &pki).await.context("cannot save the cluster")?.write(path)?;
+        }
         ended
     };
     let ended = ended.await;

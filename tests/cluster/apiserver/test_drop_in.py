@@ -3,13 +3,14 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from harness import eventually
+from harness import crds, eventually
 from harness.api import Api, ApiError
 from harness.servers import free_port
 
@@ -77,6 +78,14 @@ def test_envtest_with_garbage_collection(servers):
     eventually(lambda: is_gone(api.configmaps, "owned") and is_gone(api.namespaces, "going"))
     assert is_gone(api.serviceaccounts, "default")
 
+    # The collector has just read discovery, and its next periodic look is 30 seconds away.
+    (boats,) = crds.install(api, crds.definition(api))
+    owner = boats.create({"metadata": {"name": "owner"}})["metadata"]
+    reference = {"apiVersion": boats.api_version, "kind": "Boat", "name": "owner", "uid": owner["uid"]}
+    boats.create({"metadata": {"name": "owned", "ownerReferences": [reference]}})
+    boats.delete("owner")
+    eventually(lambda: is_gone(boats, "owned"), timeout=15)
+
 
 def test_envtest_with_all_controllers(servers):
     api = envtest(servers, "all")
@@ -106,10 +115,22 @@ def test_a_cluster_ends_with_its_parent(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_the_python_example_of_the_manual(tmp_path):
+def example(language):
     page = (Path(__file__).parents[3] / "docs/testing.md").read_text()
-    (tmp_path / "test_example.py").write_text(re.search(r"```python\n(.*?)```", page, re.DOTALL)[1])
+    return re.search(f"```{language}\n(.*?)```", page, re.DOTALL)[1]
+
+
+def test_the_python_example_of_the_manual(tmp_path):
+    (tmp_path / "test_example.py").write_text(example("python"))
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True, timeout=120)
+
+
+@pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
+def test_the_go_example_of_the_manual(tmp_path):
+    (tmp_path / "example_test.go").write_text(example("go"))
+    command = ["go", "test", "-vet=off", "-count=1", "example_test.go"]
+    environment = os.environ | {"CGO_ENABLED": "0", "KUBECACHEDIR": str(tmp_path / "cache")}
+    subprocess.run(command, cwd=tmp_path, env=environment, check=True, timeout=240)
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
@@ -123,3 +144,63 @@ def test_configuration_files_are_read_however_they_were_saved(servers, encoding)
     flags = [f"--audit-policy-file={policy}", f"--audit-log-path={log}", f"--token-auth-file={tokens}"]
     servers.apiserver(*flags).as_user(token="secret").request("GET", "/api")
     assert '"username":"eve"' in log.read_text()
+
+
+def throwaway(directory, *flags, script="true"):
+    """Runs a shell script against a new cluster."""
+    environment = os.environ | {"TMPDIR": str(directory), "KUBECACHEDIR": str(directory / "cache")}
+    command = ["kijabi", "test-cluster", *flags, "--", "sh", "-ec", script]
+    return subprocess.run(
+        command, capture_output=True, text=True, env=environment, cwd=directory, timeout=120
+    )
+
+
+def test_clusters_start_from_a_saved_one(tmp_path):
+    crd = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
+    (tmp_path / "crd.json").write_text(json.dumps(crd | crds.definition(None, group="example.com")))
+    boat = {"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": "b"}}
+    (tmp_path / "boat.json").write_text(json.dumps(boat))
+    prepare = """kubectl create -f crd.json && kubectl wait -f crd.json --for condition=Established
+        kubectl create -f boat.json && kubectl create deployment web --image i
+        kubectl create token default >token"""
+    done = throwaway(tmp_path, "--save=saved", script=prepare)
+    assert done.returncode == 0, done.stderr
+    use = """kubectl delete boat b && kubectl scale deployment web --replicas 2
+        kubectl wait deployment web --for jsonpath={.status.readyReplicas}=2
+        echo "{\\"kind\\": \\"TokenReview\\", \\"apiVersion\\": \\"authentication.k8s.io/v1\\",
+            \\"spec\\": {\\"token\\": \\"$(cat token)\\"}}" | kubectl create -f - -o jsonpath={.status.user.username}"""
+    for _ in range(2):
+        done = throwaway(tmp_path, "--from=saved", script=use)
+        assert done.stdout.endswith("system:serviceaccount:default:default"), done.stdout + done.stderr
+
+    saved = (tmp_path / "saved").read_bytes()
+    assert throwaway(tmp_path, "--controllers=none", "--save=saved", script="false").returncode == 1
+    assert (tmp_path / "saved").read_bytes() == saved
+    (tmp_path / "short").write_bytes(saved[:-1000])
+    (tmp_path / "new").write_bytes(saved.replace(b" 1\n", b" 2\n", 1))
+    for flag, file, why in [
+        ("--from", "short", "cut short"),
+        ("--from", "new", "a newer Kijabi"),
+        ("--from", "crd.json", "not a saved cluster"),
+        ("--save", "crd.json", "not a saved cluster"),
+        ("--save", "none/saved", "No such file"),
+    ]:
+        done = throwaway(tmp_path, flag, file, script="echo ran")
+        (line,) = done.stderr.splitlines()
+        assert done.returncode and not done.stdout and file in line and why in line
+
+
+def test_runtime_config_turns_apis_off(servers):
+    off = "api/all=false,api/v1,v1/secrets=false,batch/v1/jobs=true"
+    api = servers.apiserver(f"--runtime-config={off}", "--runtime-config", "apps/v1")
+    assert {group["name"] for group in api.get("/apis")["groups"]} == {"apps", "batch", "metrics.k8s.io"}
+    assert [one["name"] for one in api.get("/apis/batch/v1")["resources"]] == ["jobs", "jobs/status"]
+    assert "apis/policy/v1" not in api.get("/openapi/v3")["paths"]
+    for path, code in {
+        "/api/v1/namespaces/default/services/kubernetes": 200,
+        "/apis/batch/v1/jobs": 200,
+        "/apis/batch/v1/cronjobs": 404,
+        "/api/v1/secrets": 404,
+        "/apis/rbac.authorization.k8s.io/v1/clusterroles": 404,
+    }.items():
+        assert api.request("GET", path, check=False).status_code == code, path

@@ -43,5 +43,6 @@ mod store_replace;
 mod store_watch;
 mod streams;
 mod takeover;
+mod testing_manual;
 mod walkthrough;
 mod workloads;

@@ -1,0 +1,198 @@
+//! A throwaway cluster in a file: its objects, and the key that signed its service account tokens.
+//!
+//! The file is the line `kijabi-test-cluster FORMAT`, then keys and values, each after its length in
+//! four bytes (big-endian), then the SHA-256 of all that. Certificates are not saved: each cluster has
+//! its own CA. Neither are keys with a lease, which are events and the list of API servers.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read as _};
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::{Buf as _, Bytes};
+use futures::{StreamExt as _, TryStreamExt as _};
+use kijabi_proto::etcdserverpb::kv_client::KvClient;
+use kijabi_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use tonic::transport::{Channel, Endpoint};
+
+const MAGIC: &str = "kijabi-test-cluster ";
+const FORMAT: u32 = 1;
+/// The first pair has this name, which is also that of its file among the certificates.
+const TOKEN_KEY: &str = "sa.key";
+const OBJECTS_START: &[u8] = b"/registry/";
+const OBJECTS_END: &[u8] = b"/registry0";
+const FILE_BYTES_MAX: u64 = 1 << 30;
+const PAGE_OBJECTS: i64 = 500;
+/// Both are within the store's default limits for a transaction.
+const BATCH_OBJECTS_MAX: usize = 128;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+const BATCHES_IN_FLIGHT: usize = 8;
+
+/// The content of a file.
+#[derive(Debug, PartialEq)]
+pub(super) struct Saved {
+    token_key: Bytes,
+    objects: Vec<(Bytes, Bytes)>,
+}
+
+impl Saved {
+    /// Reads a file. The error is one line that names it.
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let read = || {
+            let mut bytes = beginning(path)?;
+            if bytes == MAGIC.as_bytes() {
+                bytes.clear();
+                File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+            }
+            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB");
+            Self::decode(&bytes.into())
+        };
+        read().with_context(|| format!("cannot start from {}", path.display()))
+    }
+
+    /// Writes a file that only its owner may read, whole or not at all.
+    pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
+        check_target(path)?;
+        let bytes = self.encode();
+        ensure!(
+            bytes.len() as u64 <= FILE_BYTES_MAX,
+            "{} would be larger than 1 GiB",
+            path.display()
+        );
+        Ok(kijabi_pki::write_private(path, &bytes)?)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = format!("{MAGIC}{FORMAT}\n").into_bytes();
+        let token_key = (Bytes::from_static(TOKEN_KEY.as_bytes()), self.token_key.clone());
+        for (key, value) in std::iter::once(&token_key).chain(&self.objects) {
+            for part in [key, value] {
+                bytes.extend_from_slice(&(part.len() as u32).to_be_bytes());
+                bytes.extend_from_slice(part);
+            }
+        }
+        let sum = digest(&SHA256, &bytes);
+        bytes.extend_from_slice(sum.as_ref());
+        bytes
+    }
+
+    fn decode(bytes: &Bytes) -> anyhow::Result<Self> {
+        const CUT: &str = "it is cut short or damaged";
+        ensure!(!MAGIC.as_bytes().starts_with(bytes), CUT);
+        let rest = bytes.strip_prefix(MAGIC.as_bytes()).context("it is not a saved cluster")?;
+        let digits = rest.iter().position(|byte| *byte == b'\n').context(CUT)?;
+        let format = std::str::from_utf8(&rest[..digits]).ok().and_then(|text| text.parse().ok());
+        let format: u32 = format.context(CUT)?;
+        ensure!(
+            format <= FORMAT,
+            "a newer Kijabi saved it in format {format}; this one reads {FORMAT}"
+        );
+        let (start, end) =
+            (MAGIC.len() + digits + 1, bytes.len().saturating_sub(SHA256_OUTPUT_LEN));
+        ensure!(start <= end && digest(&SHA256, &bytes[..end]).as_ref() == &bytes[end..], CUT);
+        let (mut rest, mut objects) = (bytes.slice(start..end), Vec::new());
+        let (name, token_key) = pair(&mut rest).context(CUT)?;
+        ensure!(name == TOKEN_KEY, CUT);
+        while !rest.is_empty() {
+            objects.push(pair(&mut rest).context(CUT)?);
+        }
+        Ok(Self { token_key, objects })
+    }
+
+    /// Takes the content of a store that nobody writes to, and of its API server's directory of keys.
+    pub(super) async fn take(store: &str, pki: &Path) -> anyhow::Result<Self> {
+        let (mut client, mut objects) = (connect(store).await?, Vec::new());
+        let mut key = Bytes::from_static(OBJECTS_START);
+        loop {
+            let range_end = Bytes::from_static(OBJECTS_END);
+            let request =
+                RangeRequest { key, range_end, limit: PAGE_OBJECTS, ..Default::default() };
+            let page = client.range(request).await?.into_inner().kvs;
+            let Some(last) = page.last() else { break };
+            key = [last.key.as_ref(), b"\0"].concat().into();
+            let lasting = page.into_iter().filter(|one| one.lease == 0);
+            objects.extend(lasting.map(|one| (one.key, one.value)));
+        }
+        Ok(Self { token_key: std::fs::read(pki.join(TOKEN_KEY))?.into(), objects })
+    }
+
+    /// Fills an empty store, and the directory of keys of an API server that has not started yet.
+    pub(super) async fn restore(self, store: &str, pki: &Path) -> anyhow::Result<()> {
+        std::fs::create_dir_all(pki)?;
+        kijabi_pki::write_private(&pki.join(TOKEN_KEY), &self.token_key)?;
+        let client = connect(store).await?;
+        let writes =
+            futures::stream::iter(batches(self.objects)).map(|success| {
+                let mut client = client.clone();
+                async move {
+                    client.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
+                }
+            });
+        Ok(writes.buffer_unordered(BATCHES_IN_FLIGHT).try_collect::<()>().await?)
+    }
+}
+
+/// Fails unless `path` is free or holds a saved cluster.
+pub(super) fn check_target(path: &Path) -> anyhow::Result<()> {
+    let has_directory =
+        || std::path::absolute(path).is_ok_and(|all| all.parent().is_some_and(Path::is_dir));
+    match beginning(path) {
+        Ok(bytes) if bytes == MAGIC.as_bytes() => Ok(()),
+        Ok(_) => bail!("cannot save to {}: it exists and is not a saved cluster", path.display()),
+        Err(error) if error.kind() == ErrorKind::NotFound && has_directory() => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("cannot save to {}", path.display())),
+    }
+}
+
+fn beginning(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn pair(rest: &mut Bytes) -> Option<(Bytes, Bytes)> {
+    let mut part = || {
+        let length = rest.try_get_u32().ok()? as usize;
+        (length <= rest.len()).then(|| rest.split_to(length))
+    };
+    Some((part()?, part()?))
+}
+
+fn batches(objects: Vec<(Bytes, Bytes)>) -> Vec<Vec<RequestOp>> {
+    let (mut all, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (key, value) in objects {
+        let size = key.len() + value.len();
+        if batch.len() == BATCH_OBJECTS_MAX || !batch.is_empty() && bytes + size > BATCH_BYTES_MAX {
+            all.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        bytes += size;
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        batch.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
+    }
+    all.push(batch);
+    all
+}
+
+async fn connect(store: &str) -> anyhow::Result<KvClient<Channel>> {
+    let channel = Endpoint::from_shared(store.to_owned())?.connect().await?;
+    Ok(KvClient::new(channel).max_decoding_message_size(FILE_BYTES_MAX as usize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_reads_back_whole_or_not_at_all() {
+        let objects = vec![("/registry/a".into(), "{}".into()), ("/registry/b".into(), "".into())];
+        let saved = Saved { token_key: "key".into(), objects };
+        let bytes = Bytes::from(saved.encode());
+        assert_eq!(Saved::decode(&bytes).unwrap(), saved);
+        for length in 0..bytes.len() {
+            let error = Saved::decode(&bytes.slice(..length)).unwrap_err();
+            assert_eq!(error.to_string(), "it is cut short or damaged", "{length}");
+        }
+    }
+}
