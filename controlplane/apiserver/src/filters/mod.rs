@@ -182,7 +182,8 @@ impl Filters {
         if info.is_long_running() {
             return Ok(self.router.route(request).await);
         }
-        match tokio::time::timeout(self.request_timeout, self.router.route(request)).await {
+        let limit = asked_timeout(&info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
+        match tokio::time::timeout(limit, self.router.route(request)).await {
             Ok(response) => Ok(response),
             Err(_) => {
                 self.metrics.timed_out(&info, self.router.serves(&info));
@@ -218,6 +219,17 @@ impl Filters {
         }
         Ok(user)
     }
+}
+
+/// The parameter `timeout`. Zero is none.
+fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
+    let Some(text) = info.query.get("timeout").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let nanos = kijabi_common::duration::parse_nanos(text).map_err(|why| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL - {why}"))
+    })?;
+    Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos))
 }
 
 /// What the audit log has of a request while it is answered.

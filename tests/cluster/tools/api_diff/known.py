@@ -67,7 +67,6 @@ DOCUMENTED = {
     "columns of IPAddresses": r"^OBJECT (10.200.0.5|capacity) table",
     "JSON in annotations": r"^OBJECT hpa-old .* \| .metadata.annotations.autoscaling.alpha",
     "errors in JSON": r"^OBJECT (not found, pretty|not acceptable) as ",
-    "`timeout` of a request": r"^LAX get \?timeout=x",
     "consumable capacity": r"^OBJECT resourceslice update spec.devices.0.(allowMultiple|bind|capacity.m.requestPolicy).*generation=2",
     "`/debug/`": r"^OBJECT path /(debug/|healthz/autoregister|readyz/autoregister|livez/autoregister)",
 }
