@@ -15,9 +15,9 @@ use crate::api::Kube;
 use crate::cgroups::Cgroups;
 use crate::components::AGENT_LABEL;
 use crate::containerd::{self, Paths};
-use crate::devices::Devices;
+use crate::devices::{self, Devices};
 use crate::events::Recorder;
-use crate::eviction::{self, Orders};
+use crate::eviction::{self, Orders, Watched};
 use crate::image::{access, import, pause, preload};
 use crate::limits::{PODS_MAX, PULLS_MAX};
 use crate::network::{Network, dns_service};
@@ -30,6 +30,7 @@ use crate::pod::{Known, NodeContext, Shared};
 use crate::runtime::cri::{Cri, socket_path};
 use crate::runtime::{Runtime, Version};
 use crate::server::{Bound, rotate_logs};
+use crate::static_pods::{Mirrored, publish};
 use crate::stats::Stats;
 use crate::volume::Volumes;
 use crate::volume::image::Mounter;
@@ -116,7 +117,7 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
         data_dir: paths.data.clone(),
         kubelet_dir: config.kubelet_dir.clone(),
         cgroups: Cgroups::discover("/sys/fs/cgroup".as_ref()),
-        devices: Devices::load(paths.data.join("device-plugins")),
+        devices: Arc::new(Devices::load(paths.data.join("device-plugins"))),
         pulls: access::Pulls::open(paths.data.join(access::FILE), &runtime.images().await?),
         image_mounter: Mounter {
             socket: socket_path(socket).display().to_string(),
@@ -145,19 +146,24 @@ fn facts(config: &Config, host: &Host, runtime: Version, server: Option<&Bound>)
 
 /// Starts the tasks for mirror pods, device plugins and graceful node shutdown.
 fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
-    let mirrors = crate::static_pods::publish(
-        shared.clone(),
-        config.client.clone(),
-        config.components.clone(),
-    );
-    tasks::spawn_until("mirror-pods", shutdown.clone(), mirrors);
-    let plugins = crate::devices::run(shared.host.clone(), shutdown.clone());
+    let (node, client, components) =
+        (shared.clone(), config.client.clone(), config.components.clone());
+    tasks::spawn_until("mirror-pods", shutdown.clone(), async move {
+        let (known, source) = (&node.known, node.source.as_ref());
+        let mirrored = Mirrored { name: &node.node.name, ip: node.node.ip, known, source };
+        publish(mirrored, client, components).await;
+    });
+    let registry = Arc::new(devices::Registry {
+        devices: shared.host.devices.clone(),
+        directory: config.kubelet_dir.join("device-plugins"),
+        changed: shared.host.status_changed.clone(),
+    });
+    let plugins = devices::run(registry, shutdown.clone());
     tasks::spawn_until("device-plugins", shutdown.clone(), plugins);
-    tasks::spawn_until(
-        "node-shutdown",
-        shutdown.clone(),
-        crate::node::shutdown::run(shared.clone()),
-    );
+    let node = shared.clone();
+    tasks::spawn_until("node-shutdown", shutdown.clone(), async move {
+        crate::node::shutdown::run(&node.host, &node.known, &node.orders).await;
+    });
 }
 
 /// Follows the CSI drivers of this node and its own folders for volumes.
@@ -173,8 +179,12 @@ fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown
 /// Keeps pods from filling the node up.
 fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
-    let evicting = eviction::run(shared.clone(), paths.data.clone(), shutdown.clone());
-    tasks::spawn("eviction", evicting);
+    let (node, data, shutdown) = (shared.clone(), paths.data.clone(), shutdown.clone());
+    tasks::spawn("eviction", async move {
+        let Shared { host, stats, orders, events, .. } = &*node;
+        let watched = Watched { host, pods: node.measured(), stats, orders, events };
+        eviction::run(watched, data, shutdown).await;
+    });
 }
 
 /// What the pod workers of this node share.

@@ -16,13 +16,12 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::cache::{Cache, compact};
+use kijabi_client::errors::is_reason;
 use kijabi_client::watch::{self, Decoded};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{Request, Resource as _};
 use kube::runtime::watcher;
 use serde_json::Value;
-
-use crate::node::is_reason;
 
 /// Why the API did not do what it was asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,12 +6,15 @@
 //! start; only [`teardown`] removes them.
 
 pub mod api;
+mod blocking;
+mod capabilities;
 mod cgroups;
 mod command;
 pub mod components;
 pub mod containerd;
 mod csi;
 mod devices;
+mod digest;
 mod downward;
 mod dra;
 mod error;
@@ -20,13 +23,19 @@ pub mod eviction;
 mod format;
 pub mod hollow;
 pub mod image;
+mod known;
 pub mod limits;
 mod network;
 pub mod node;
+mod orders;
 pub mod packages;
+mod paths;
+mod plugins;
 pub mod pod;
 mod pod_logs;
+mod pod_resources;
 mod pod_spec;
+mod pod_state;
 pub mod quantity;
 pub mod runtime;
 pub mod server;

@@ -83,8 +83,10 @@ impl Network<'_> {
             monitor: host.network.clone(),
             control: Arc::default(),
         };
-        let addons = components::report(shared.clone(), proxy.control.clone(), dns.is_some());
-        self.spawn("addon-pods", addons);
+        let (node, control) = (shared.clone(), proxy.control.clone());
+        self.spawn("addon-pods", async move {
+            components::report(reporter(&node), control, dns.is_some()).await;
+        });
         directory.follow(&config.client, shutdown);
         Ok(proxy)
     }
@@ -193,4 +195,9 @@ async fn report_problems(host: Arc<Host>) {
     while problem.changed().await.is_ok() {
         host.status_changed.notify_one();
     }
+}
+
+fn reporter(shared: &Shared) -> components::Reporter<'_> {
+    let (addons, source) = (&shared.known.addons, shared.source.as_ref());
+    components::Reporter { addons, source, ip: shared.node.ip }
 }

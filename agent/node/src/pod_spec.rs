@@ -1,6 +1,7 @@
 //! Reads a pod's containers and their requests and limits from its spec. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -48,4 +49,24 @@ pub(crate) fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
 pub(crate) fn effective(pod: &Pod, container: &Container, name: &str) -> Bounds {
     let (request, limit) = bounds(container.resources.as_ref(), name);
     (request, limit.or(bounds(pod_level(pod), name).1))
+}
+
+/// How long a pod's containers have to end when nothing else is asked for.
+pub(crate) fn grace_of(pod: &Pod) -> Duration {
+    let seconds = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
+    Duration::from_secs(seconds.unwrap_or(30).max(0) as u64)
+}
+
+/// The names of the ConfigMaps and Secrets a container's environment refers to.
+pub fn references(wanted: &Container) -> (BTreeSet<String>, BTreeSet<String>) {
+    let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
+    for from in wanted.env_from.iter().flatten() {
+        config_maps.extend(from.config_map_ref.as_ref().map(|it| it.name.clone()));
+        secrets.extend(from.secret_ref.as_ref().map(|it| it.name.clone()));
+    }
+    for source in wanted.env.iter().flatten().filter_map(|it| it.value_from.as_ref()) {
+        config_maps.extend(source.config_map_key_ref.as_ref().map(|it| it.name.clone()));
+        secrets.extend(source.secret_key_ref.as_ref().map(|it| it.name.clone()));
+    }
+    (config_maps, secrets)
 }

@@ -4,7 +4,7 @@
 //! server through the proxy's rules. A new `kube-proxy` pod has the proxy write all of its rules anew,
 //! which is what that pod is restarted for.
 
-use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,64 +13,27 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_network::proxy::Control;
 use kube::ResourceExt as _;
 use serde_json::json;
-use tokio::sync::watch;
 
-use super::{ADDON_IMAGE, DNS, PROXY, Run, status};
-use crate::api::{ApiError, PodChange};
-use crate::pod::Shared;
-use crate::pod::plan::has_ended;
-use crate::pod::status::is_ready;
+use super::{PROXY, Run, status};
+use crate::api::{ApiError, ObjectSource};
+use crate::known::addons::{Addons, NAMESPACE};
 use crate::pod_spec::app_containers;
+use crate::pod_state::{has_ended, is_ready};
 use crate::time;
 
-const NAMESPACE: &str = "kube-system";
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
-/// Whether the agent stands in for this pod's container. With any other image it is an ordinary pod.
-pub(crate) fn is_addon(pod: &Pod) -> bool {
-    let [container] = app_containers(pod) else { return false };
-    pod.metadata.namespace.as_deref() == Some(NAMESPACE)
-        && container.image.as_deref() == Some(ADDON_IMAGE)
-        && [PROXY, DNS].contains(&container.name.as_str())
-        && !crate::static_pods::is_mirror(pod)
-}
-
-/// This node's add-on pods as the pod watch shows them, by UID.
-#[derive(Default)]
-pub(crate) struct Addons(watch::Sender<BTreeMap<Option<String>, Arc<Pod>>>);
-
-impl Addons {
-    pub(crate) fn observe(&self, change: &PodChange) {
-        let entry = |pod: &Pod| (pod.uid(), Arc::new(pod.clone()));
-        self.0.send_if_modified(|pods| match change {
-            PodChange::Listed(all) => {
-                *pods = all.iter().filter(|it| is_addon(it)).map(entry).collect();
-                true
-            }
-            PodChange::Applied(pod) if is_addon(pod) => {
-                pods.extend([entry(pod)]);
-                true
-            }
-            PodChange::Applied(pod) | PodChange::Deleted(pod) => {
-                pods.remove(&pod.metadata.uid).is_some()
-            }
-        });
-    }
-
-    pub(super) fn all(&self) -> Vec<Arc<Pod>> {
-        self.0.borrow().values().cloned().collect()
-    }
-
-    pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let pods = self.0.borrow();
-        pods.values().find(|it| namespace == NAMESPACE && it.name_any() == name).cloned()
-    }
+/// What writes the add-on pods of a node.
+pub(crate) struct Reporter<'a> {
+    pub(crate) addons: &'a Addons,
+    pub(crate) source: &'a dyn ObjectSource,
+    pub(crate) ip: IpAddr,
 }
 
 /// Keeps the add-on pods' status up to date until dropped. `has_dns` says whether the DNS server runs.
-pub(crate) async fn report(shared: Arc<Shared>, proxy: Arc<Control>, has_dns: bool) {
+pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, has_dns: bool) {
     let agent_started = time::time(time::now());
-    let (mut pods, mut synced) = (shared.host.addons.0.subscribe(), proxy.is_synced.subscribe());
+    let (mut pods, mut synced) = (node.addons.0.subscribe(), proxy.is_synced.subscribe());
     let mut resynced_for = None;
     loop {
         let current: Vec<_> = pods.borrow_and_update().values().cloned().collect();
@@ -83,8 +46,7 @@ pub(crate) async fn report(shared: Arc<Shared>, proxy: Arc<Control>, has_dns: bo
                 proxy.resync.notify_one();
             }
             let is_ready = is_synced && (is_proxy || has_dns);
-            if let Err(ApiError::Other(error)) = sync(&shared, &pod, is_ready, &agent_started).await
-            {
+            if let Err(ApiError::Other(error)) = sync(&node, &pod, is_ready, &agent_started).await {
                 tracing::warn!(error, pod = pod.name_any(), "cannot update an add-on's pod");
                 has_failed = true;
             }
@@ -98,20 +60,20 @@ pub(crate) async fn report(shared: Arc<Shared>, proxy: Arc<Control>, has_dns: bo
 }
 
 async fn sync(
-    shared: &Shared,
+    node: &Reporter<'_>,
     pod: &Pod,
     is_ready: bool,
     agent_started: &Time,
 ) -> Result<(), ApiError> {
     let (name, uid) = (pod.name_any(), pod.uid().unwrap_or_default());
     if pod.metadata.deletion_timestamp.is_some() {
-        return shared.source.delete_pod(NAMESPACE, &name, &uid).await;
+        return node.source.delete_pod(NAMESPACE, &name, &uid).await;
     }
     let now = time::time(time::now());
     let Some(run) = changed_run(pod, is_ready, agent_started, &now) else { return Ok(()) };
     // With the version, a pod that has changed meanwhile is looked at again instead.
     let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
-    let mut status = json!(status(pod, &run, shared.node.ip, &now));
+    let mut status = json!(status(pod, &run, node.ip, &now));
     // Lists merge by their key, so an address that the node had before must be named.
     let before = pod.status.as_ref().and_then(|it| it.host_ip.as_ref());
     if let Some(gone) = before.filter(|before| status["hostIP"] != **before) {
@@ -122,7 +84,7 @@ async fn sync(
         }
     }
     let patch = json!({"metadata": metadata, "status": status});
-    shared.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
+    node.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
 }
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {
@@ -154,6 +116,7 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
 
     use super::*;
+    use crate::known::addons::{ADDON_IMAGE, DNS, is_addon};
 
     fn pod(namespace: &str, container: &str, image: &str) -> Pod {
         serde_json::from_value(json!({

@@ -22,20 +22,15 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-pub(crate) use self::addons::{Addons, is_addon, report};
+pub(crate) use self::addons::{Reporter, report};
 pub use self::log::Logs;
 pub(crate) use self::log::log_path;
 pub(crate) use self::usage::add_usage;
+pub use crate::known::addons::{ADDON_IMAGE, DNS, PROXY};
 use crate::pod_spec::app_containers;
 
-/// The image name that marks a pod in `kube-system` as an add-on. It is never pulled.
-pub const ADDON_IMAGE: &str = "kijabi:built-in";
 /// The label of Nodes whose agent has the add-ons: not of simulated nodes, nor of a kubelet's.
 pub const AGENT_LABEL: &str = "kijabi.io/agent";
-/// The name of the service proxy's container and log.
-pub const PROXY: &str = "kube-proxy";
-/// The name of the DNS server's container and log.
-pub const DNS: &str = "coredns";
 /// The annotation by which `kubectl describe` says what such a pod is.
 pub const DESCRIPTION: (&str, &str) = (
     "kubernetes.io/description",

@@ -10,7 +10,7 @@ use kijabi_common::clock;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
-use crate::pod::Shared;
+use crate::known::Known;
 use crate::pod_spec::app_containers;
 use crate::time;
 
@@ -18,9 +18,9 @@ use crate::time;
 const RATE_OVER: Duration = Duration::from_millis(100);
 
 /// Adds this node's pods without a container to the document of `/stats/summary`.
-pub(crate) async fn add_usage(shared: &Shared, summary: &mut Value) {
-    let mut pods = shared.host.addons.all();
-    pods.extend(shared.host.mirrors.of_components());
+pub(crate) async fn add_usage(known: &Known, summary: &mut Value) {
+    let mut pods = known.addons.all();
+    pods.extend(known.mirrors.of_components());
     let Some(items) = summary["pods"].as_array_mut().filter(|_| !pods.is_empty()) else { return };
     let (began, before) = (clock::now(), cpu_nanos());
     tokio::time::sleep(RATE_OVER).await;

@@ -9,11 +9,12 @@ use toml::{Table, Value};
 
 use super::Paths;
 use super::extra::{CRI, merge, nested};
-use super::version::Version;
 use crate::Error;
+use crate::capabilities::has_sys_resource;
+use crate::command::version::Version;
+use crate::digest::hex_sha256;
+use crate::image::pause;
 use crate::image::registries::Registries;
-use crate::image::{hex_sha256, pause};
-use crate::node::machine::has_sys_resource;
 use crate::packages::Package;
 
 /// Where CNI plugins are looked for: the places of Debian, upstream, and Fedora, SUSE and Alpine.

@@ -12,7 +12,6 @@ pub(crate) mod log;
 pub mod network;
 pub mod registries;
 pub mod teardown;
-pub(crate) mod version;
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -21,11 +20,12 @@ use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal};
 
-use self::version::Version;
 use crate::Error;
-use crate::image::{hex_sha256, write_private};
+use crate::command::version::Version;
+use crate::image::write_private;
 use crate::limits::CONTAINERD_START_MAX;
 use crate::packages::Package;
+pub use crate::paths::Paths;
 
 /// What a node needs beside this program.
 const PROGRAMS: [(&str, Package); 7] = [
@@ -46,88 +46,7 @@ pub fn missing_programs() -> impl Iterator<Item = (&'static str, Package)> {
     PROGRAMS.into_iter().filter(|(program, _)| crate::command::find(program).is_none())
 }
 
-/// Where everything of one agent is.
-#[derive(Clone, Debug)]
-pub struct Paths {
-    /// The agent's folder.
-    pub data: PathBuf,
-    /// containerd's configuration, log, images and state.
-    pub containerd: PathBuf,
-    /// The CRI socket.
-    pub socket: PathBuf,
-    /// CNI configuration, one file.
-    pub cni_conf: PathBuf,
-    /// host-local's record of given addresses.
-    pub cni_ipam: PathBuf,
-    /// Registries' `hosts.toml`, for the user to fill.
-    pub certs: PathBuf,
-    /// Volumes, hosts files and termination messages, by pod uid.
-    pub pods: PathBuf,
-    /// The `local-path` volumes.
-    pub volumes: PathBuf,
-    /// Logs, `<namespace>_<name>_<uid>/<container>/<attempt>.log`.
-    pub logs: PathBuf,
-    /// Eight hex digits that name this folder's bridge, nft table and cgroup.
-    pub id: String,
-}
-
 impl Paths {
-    /// The layout below `data`, which need not exist yet.
-    pub fn new(data: &Path) -> Self {
-        let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        // The mount table has resolved paths, and the id must not change once the folder exists.
-        let resolve = |known: &Path| {
-            let mut resolved = known.canonicalize().ok()?;
-            resolved.extend(data.strip_prefix(known).ok()?);
-            Some(resolved)
-        };
-        let data = data.ancestors().find_map(resolve).unwrap_or_else(|| data.clone());
-        let containerd = data.join("containerd");
-        let id = hex_sha256(data.as_os_str().as_encoded_bytes())[..8].to_owned();
-        Self {
-            socket: containerd.join("c.sock"),
-            cni_conf: data.join("cni/net.d"),
-            cni_ipam: data.join("cni/ipam"),
-            certs: data.join("certs.d"),
-            pods: data.join("pods"),
-            volumes: data.join("volumes"),
-            logs: data.join("log/pods"),
-            containerd,
-            data,
-            id,
-        }
-    }
-
-    /// The names of this agent's network devices, tables and files.
-    pub fn network(&self) -> kijabi_network::Names {
-        kijabi_network::Names { id: self.id.clone(), dir: self.data.join("cni") }
-    }
-
-    /// The Linux bridge that joins this node's pods.
-    pub fn bridge(&self) -> String {
-        self.network().bridge()
-    }
-
-    /// The tunnel to nodes on other networks.
-    pub fn tunnel(&self) -> String {
-        self.network().tunnel()
-    }
-
-    /// The device with the addresses of load balancers.
-    pub fn balancers(&self) -> String {
-        self.network().balancers()
-    }
-
-    /// The nft table with this node's masquerading rule.
-    pub fn nft_table(&self) -> String {
-        self.network().nft_table()
-    }
-
-    /// The cgroup that holds all pods of this node, as an absolute cgroup path.
-    pub fn cgroup(&self) -> String {
-        format!("/kijabi-{}", self.id)
-    }
-
     /// containerd's state directory if it is not in the agent's own; see `place_state`.
     fn outside_state(&self) -> PathBuf {
         PathBuf::from(format!("/run/kijabi-{}", self.id))

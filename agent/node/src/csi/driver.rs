@@ -1,18 +1,15 @@
 //! One CSI driver on this node: what it can do, and calls to it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use hyper_util::rt::TokioIo;
 use prost::Message;
-use tonic::transport::{Endpoint, Uri};
 
 use super::wire::{
     Capabilities, EXPANDS, ExpandVolume, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo, Nothing,
     PublishVolume, STAGES, Stage, Undo,
 };
-use crate::limits::CSI_CALL_MAX;
+use crate::plugins::call;
 
 /// A driver that has registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,36 +84,3 @@ impl Driver {
         call::<Q, Nothing>(&self.socket, path, request).await.map(drop)
     }
 }
-
-/// Calls a plugin behind a socket. Each call has a connection of its own: a driver may be replaced at any
-/// time.
-pub(crate) async fn call<Q, A>(socket: &Path, path: &'static str, request: Q) -> Result<A, String>
-where
-    Q: Message + Default + 'static,
-    A: Message + Default + 'static,
-{
-    let place = socket.to_owned();
-    let connector = tower::service_fn(move |_: Uri| {
-        let place = place.clone();
-        async move { tokio::net::UnixStream::connect(place).await.map(TokioIo::new) }
-    });
-    let ask = async {
-        let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
-        let channel = endpoint.connect_with_connector(connector).await;
-        let channel = channel.map_err(|error| format!("{}: {error}", socket.display()))?;
-        let mut client = tonic::client::Grpc::new(channel);
-        client.ready().await.map_err(|error| error.to_string())?;
-        let codec = tonic_prost::ProstCodec::<Q, A>::default();
-        let path = http::uri::PathAndQuery::from_static(path);
-        let answer = client.unary(tonic::Request::new(request), path, codec).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| {
-            format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
-        })
-    };
-    let outcome = tokio::time::timeout(CSI_CALL_MAX, ask).await;
-    outcome.unwrap_or_else(|_| {
-        Err("rpc error: code = DeadlineExceeded desc = context deadline exceeded".to_owned())
-    })
-}
-
-const CONNECT_MAX: Duration = Duration::from_secs(10);

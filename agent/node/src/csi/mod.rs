@@ -16,16 +16,17 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kijabi_client::errors::is_reason;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
-pub(crate) use self::driver::{Driver, call};
-use self::wire::{Nothing, PluginInfo, RegistrationStatus};
+pub(crate) use self::driver::Driver;
+use self::wire::{Nothing, RegistrationStatus};
 use crate::limits::CSI_DRIVERS_MAX;
-use crate::node::is_reason;
+use crate::plugins::{PluginInfo, call};
 
 /// How often the registry is looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ pub(crate) struct Drivers {
     root: PathBuf,
     node: Arc<str>,
     /// DRA drivers, which use the same plugin registry.
-    pub(crate) dra: Arc<crate::dra::Plugins>,
+    pub(crate) dra: Arc<crate::plugins::dra::Plugins>,
     known: Arc<RwLock<BTreeMap<String, Arc<Driver>>>>,
     turns: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
     /// Unset if the agent runs without an API server.

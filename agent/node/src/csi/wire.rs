@@ -5,21 +5,6 @@ use std::collections::HashMap;
 
 use prost::Message;
 
-/// What a plugin says of itself.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct PluginInfo {
-    /// `CSIPlugin` for drivers.
-    #[prost(string, tag = "1")]
-    pub(crate) kind: String,
-    #[prost(string, tag = "2")]
-    pub(crate) name: String,
-    /// The socket at which the driver itself answers.
-    #[prost(string, tag = "3")]
-    pub(crate) endpoint: String,
-    #[prost(string, repeated, tag = "4")]
-    pub(crate) supported_versions: Vec<String>,
-}
-
 /// Whether a plugin is taken.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RegistrationStatus {

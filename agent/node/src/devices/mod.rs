@@ -19,13 +19,13 @@ use hyper_util::rt::TokioIo;
 use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Notify;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
 
 use self::wire::{DeviceList, RegisterRequest};
 use crate::limits::{DEVICE_CALL_MAX, DEVICE_PLUGINS_MAX};
-use crate::node::host::Host;
 
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
@@ -67,11 +67,20 @@ impl Devices {
     }
 }
 
+/// Where plugins register.
+pub(crate) struct Registry {
+    pub(crate) devices: Arc<Devices>,
+    /// Holds the agent's socket and those of the plugins.
+    pub(crate) directory: PathBuf,
+    /// Is told when the number of devices changes.
+    pub(crate) changed: Arc<Notify>,
+}
+
 /// Accepts registrations until dropped; the tasks it starts end with `shutdown`.
-pub(crate) async fn run(host: Arc<Host>, shutdown: Shutdown) {
+pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
     let mut is_reported = false;
     loop {
-        if let Err(error) = listen(&host, &shutdown).await
+        if let Err(error) = listen(&registry, &shutdown).await
             && !std::mem::replace(&mut is_reported, true)
         {
             tracing::info!(%error, "device plugins cannot register yet");
@@ -80,18 +89,14 @@ pub(crate) async fn run(host: Arc<Host>, shutdown: Shutdown) {
     }
 }
 
-fn directory(host: &Host) -> PathBuf {
-    host.kubelet_dir.join("device-plugins")
-}
-
-async fn listen(host: &Arc<Host>, shutdown: &Shutdown) -> io::Result<()> {
-    let path = directory(host).join("kubelet.sock");
+async fn listen(registry: &Arc<Registry>, shutdown: &Shutdown) -> io::Result<()> {
+    let path = registry.directory.join("kubelet.sock");
     if UnixStream::connect(&path).await.is_ok() {
         return Err(io::Error::other(format!("another process listens on {}", path.display())));
     }
-    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(directory(host))?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&registry.directory)?;
     // Plugins register again when they see that their socket is gone.
-    for entry in std::fs::read_dir(directory(host))?.flatten() {
+    for entry in std::fs::read_dir(&registry.directory)?.flatten() {
         if entry.file_type()?.is_socket() {
             std::fs::remove_file(entry.path())?;
         }
@@ -99,16 +104,17 @@ async fn listen(host: &Arc<Host>, shutdown: &Shutdown) -> io::Result<()> {
     let listener = UnixListener::bind(&path)?;
     loop {
         let (socket, _) = listener.accept().await?;
-        let (host, stop) = (host.clone(), shutdown.clone());
+        let (registry, stop) = (registry.clone(), shutdown.clone());
         tasks::spawn_until("device-registration", shutdown.clone(), async move {
-            let serving = registration::serve(socket, |request| register(&host, request, &stop));
+            let serving =
+                registration::serve(socket, |request| register(&registry, request, &stop));
             let _ = tokio::time::timeout(DEVICE_CALL_MAX, serving).await;
         });
     }
 }
 
 fn register(
-    host: &Arc<Host>,
+    registry: &Arc<Registry>,
     request: RegisterRequest,
     shutdown: &Shutdown,
 ) -> Result<(), &'static str> {
@@ -127,32 +133,36 @@ fn register(
     if request.endpoint.contains('/') {
         return Err("the endpoint must be the name of a socket in the device plugin directory");
     }
-    let mut resources = host.devices.resources.lock();
+    let mut resources = registry.devices.resources.lock();
     if resources.len() >= DEVICE_PLUGINS_MAX && !resources.contains_key(&name) {
         return Err("too many device plugins");
     }
     let resource = resources.entry(name.clone()).or_default();
     std::mem::replace(&mut resource.watching, shutdown.child()).trigger();
-    resource.endpoint = directory(host).join(request.endpoint);
+    resource.endpoint = registry.directory.join(request.endpoint);
     tracing::info!(resource = name, "a device plugin registered");
-    let watching = watch(host.clone(), name, resource.endpoint.clone());
+    let watching = watch(registry.clone(), name, resource.endpoint.clone());
     tasks::spawn_until("device-plugin", resource.watching.clone(), watching);
     let names: Vec<&str> = resources.keys().map(String::as_str).collect();
-    std::fs::write(&host.devices.names_file, names.join("\n"))
+    std::fs::write(&registry.devices.names_file, names.join("\n"))
         .map_err(|_| "cannot record the resource")
 }
 
 /// Follows a plugin's device list. Its devices are unhealthy while it cannot be reached.
-async fn watch(host: Arc<Host>, name: String, endpoint: PathBuf) {
+async fn watch(registry: Arc<Registry>, name: String, endpoint: PathBuf) {
     loop {
-        let ended = list_and_watch(&host, &name, &endpoint).await;
+        let ended = list_and_watch(&registry, &name, &endpoint).await;
         tracing::debug!(resource = name, ?ended, "a device plugin disconnected");
-        update(&host, &name, |health| health.values_mut().for_each(|it| *it = false));
+        update(&registry, &name, |health| health.values_mut().for_each(|it| *it = false));
         tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 
-async fn list_and_watch(host: &Host, name: &str, endpoint: &Path) -> Result<(), tonic::Status> {
+async fn list_and_watch(
+    registry: &Registry,
+    name: &str,
+    endpoint: &Path,
+) -> Result<(), tonic::Status> {
     let path = PathAndQuery::from_static("/v1beta1.DevicePlugin/ListAndWatch");
     let codec = ProstCodec::<(), DeviceList>::default();
     let mut client = connect(endpoint).await?;
@@ -160,16 +170,16 @@ async fn list_and_watch(host: &Host, name: &str, endpoint: &Path) -> Result<(), 
         client.server_streaming(tonic::Request::new(()), path, codec).await?.into_inner();
     while let Some(list) = lists.message().await? {
         let listed = list.devices.into_iter().map(|it| (it.id, it.health == "Healthy"));
-        update(host, name, |health| *health = listed.collect());
+        update(registry, name, |health| *health = listed.collect());
     }
     Ok(())
 }
 
-fn update(host: &Host, name: &str, change: impl FnOnce(&mut BTreeMap<String, bool>)) {
-    let before = host.devices.counts();
-    change(&mut host.devices.resources.lock().entry(name.to_owned()).or_default().health);
-    if host.devices.counts() != before {
-        host.status_changed.notify_one();
+fn update(registry: &Registry, name: &str, change: impl FnOnce(&mut BTreeMap<String, bool>)) {
+    let before = registry.devices.counts();
+    change(&mut registry.devices.resources.lock().entry(name.to_owned()).or_default().health);
+    if registry.devices.counts() != before {
+        registry.changed.notify_one();
     }
 }
 

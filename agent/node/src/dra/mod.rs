@@ -6,9 +6,6 @@
 //!
 //! Differs from Kubernetes: device health is not reported in the pod's status.
 
-mod plugins;
-mod wire;
-
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -21,11 +18,10 @@ use kijabi_client::resource_claims::{
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::plugins::Plugins;
-use self::wire::{Claim, Device};
 use crate::api::ObjectSource;
+use crate::blocking::blocking;
 use crate::csi::Drivers;
-use crate::volume::blocking;
+use crate::plugins::dra_wire::{Claim, Device};
 
 const CHECKPOINTS: &str = "resource-claims";
 

@@ -12,8 +12,7 @@ use std::time::Duration;
 use kijabi_common::clock::{self, Instant};
 
 use crate::node::settings::ImageGc;
-use crate::pod::Shared;
-use crate::runtime::{Image, PodRecord};
+use crate::runtime::{Image, PodRecord, Runtime};
 
 /// How often it is looked (the kubelet's).
 const LOOK_EVERY: Duration = Duration::from_secs(300);
@@ -39,7 +38,7 @@ impl Images {
     }
 
     /// Looks at the disk if it is time to, and frees some of it if it is full.
-    pub(super) async fn look(&mut self, shared: &Shared, data: &Path) {
+    pub(super) async fn look(&mut self, runtime: &dyn Runtime, data: &Path) {
         if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
             return;
         }
@@ -48,13 +47,13 @@ impl Images {
         let used = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
         let wanted = excess(self.policy, used, disk.f_bavail * disk.f_frsize).unwrap_or(0);
         // Also notes which images are in use.
-        self.free(shared, wanted).await;
+        self.free(runtime, wanted).await;
     }
 
     /// Removes unused images, those first that were not used for the longest time, until `wanted` bytes
     /// are free. The answer is how many became free.
-    pub(super) async fn free(&mut self, shared: &Shared, wanted: u64) -> u64 {
-        let (images, pods) = (shared.runtime.images().await, shared.runtime.list().await);
+    pub(super) async fn free(&mut self, runtime: &dyn Runtime, wanted: u64) -> u64 {
+        let (images, pods) = (runtime.images().await, runtime.list().await);
         let (Ok(images), Ok(pods)) = (images, pods) else { return 0 };
         if self.used.is_empty() {
             // What was there before this agent is not new.
@@ -67,7 +66,7 @@ impl Images {
             if freed >= wanted {
                 break;
             }
-            match shared.runtime.remove_image(&image.id).await {
+            match runtime.remove_image(&image.id).await {
                 Ok(()) => freed += image.size,
                 Err(error) => tracing::debug!(image = image.id, %error, "an image stays"),
             }

@@ -1,6 +1,6 @@
 //! Ends pods before the node runs out of memory, disk or processes, and pods that write more than they may.
 //!
-//! Owns: when it is looked, and orders to pods' workers. Must not know: how a worker ends its pod. One
+//! Owns: when it is looked, and which pod is told to end. Must not know: how a worker ends its pod. One
 //! pod goes at a time; then it is looked again, since what it gives back may be enough.
 
 mod images;
@@ -14,122 +14,84 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use self::images::Images;
 use self::plan::{Candidate, Starved};
-use crate::events::EventType;
+use crate::events::{EventType, Recorder};
+use crate::node::host::Host;
 use crate::node::machine::memory_left;
-use crate::pod::Shared;
+pub use crate::orders::{Order, Orders};
+use crate::stats::{Measured, Stats};
 
 /// How often it is looked (the kubelet's).
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Time for a pod to end when the node is short of something, and when it has written too much.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Why a pod has to go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
-    /// The reason in the pod's status.
-    pub reason: &'static str,
-    /// A sentence.
-    pub message: String,
-    /// Whether it goes for the node's sake, not for its own doing.
-    pub is_disruption: bool,
-    /// How long it may take.
-    pub grace: Duration,
-}
-
-/// How a pod's worker is woken, and what it was told.
-type Worker = (Arc<Notify>, Option<Order>);
-
-/// The orders to the workers of pods, by uid.
-#[derive(Debug, Default)]
-pub struct Orders(Mutex<BTreeMap<String, Worker>>);
-
-impl Orders {
-    /// Notes a pod's worker.
-    pub(crate) fn register(&self, uid: &str, wake: &Arc<Notify>) {
-        self.0.lock().insert(uid.to_owned(), (wake.clone(), None));
-    }
-
-    /// Forgets a pod that is gone.
-    pub(crate) fn forget(&self, uid: &str) {
-        self.0.lock().remove(uid);
-    }
-
-    /// What a worker was told.
-    pub(crate) fn of(&self, uid: &str) -> Option<Order> {
-        self.0.lock().get(uid)?.1.clone()
-    }
-
-    /// Tells a worker to end its pod. False: it was told before, or there is none.
-    pub(crate) fn give(&self, uid: &str, order: Order) -> bool {
-        let mut all = self.0.lock();
-        let Some((wake, place)) = all.get_mut(uid).filter(|it| it.1.is_none()) else {
-            return false;
-        };
-        *place = Some(order);
-        wake.notify_one();
-        true
-    }
+/// The node whose resources are watched.
+#[derive(Clone, Copy)]
+pub(crate) struct Watched<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) pods: Measured<'a>,
+    pub(crate) stats: &'a Stats,
+    pub(crate) orders: &'a Orders,
+    pub(crate) events: &'a Recorder,
 }
 
 /// Looks until `shutdown`. `data` is a folder on the disk that may fill up.
-pub(crate) async fn run(shared: Arc<Shared>, data: PathBuf, shutdown: Shutdown) {
-    let mut images = Images::new(shared.host.settings.image_gc);
+pub(crate) async fn run(node: Watched<'_>, data: PathBuf, shutdown: Shutdown) {
+    let mut images = Images::new(node.host.settings.image_gc);
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
-        images.look(&shared, &data).await;
-        let exceed = allocatable_memory_left(&shared) < 0;
-        if shared.host.pods_exceed_memory.swap(exceed, Ordering::Relaxed) != exceed {
-            shared.host.status_changed.notify_one();
+        images.look(node.pods.runtime, &data).await;
+        let exceed = allocatable_memory_left(node) < 0;
+        if node.host.pods_exceed_memory.swap(exceed, Ordering::Relaxed) != exceed {
+            node.host.status_changed.notify_one();
         }
-        let pods = shared.known.pods();
-        if end_those_over_limits(&shared, &pods).await {
+        let pods = node.pods.known.pods();
+        if end_those_over_limits(node, &pods).await {
             continue;
         }
-        let pressure = shared.host.pressure(&data);
+        let pressure = node.host.pressure(&data);
         let starved = [
             (pressure.memory, Starved::Memory),
             (pressure.disk, Starved::Disk),
             (pressure.pid, Starved::Processes),
         ];
         if let Some((_, starved)) = starved.into_iter().find(|(is_short, _)| *is_short) {
-            shared.host.status_changed.notify_one();
-            if starved == Starved::Disk && images.free(&shared, u64::MAX).await > 0 {
+            node.host.status_changed.notify_one();
+            if starved == Starved::Disk && images.free(node.pods.runtime, u64::MAX).await > 0 {
                 // Maybe that was enough.
                 continue;
             }
-            relieve(&shared, &pods, starved).await;
+            relieve(node, &pods, starved).await;
         }
     }
 }
 
 /// Allocatable memory less what all pods use: the kubelet's signal `allocatableMemory.available`
 /// less its threshold. With reservations, pods reach their cgroup's limit while the machine has memory.
-fn allocatable_memory_left(shared: &Shared) -> i64 {
-    shared.node.allocatable.1 - shared.stats.working_set(&shared.node.cgroup) as i64
+fn allocatable_memory_left(node: Watched<'_>) -> i64 {
+    node.host.allocatable().1 - node.stats.working_set(node.pods.cgroup) as i64
 }
 
 /// Ends pods that have written more than they may. True: there was one.
-async fn end_those_over_limits(shared: &Shared, pods: &[Arc<Pod>]) -> bool {
+async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
     let limited: Vec<&Arc<Pod>> =
         pods.iter().filter(|pod| plan::may_go(pod) && plan::has_storage_limit(pod)).collect();
     if limited.is_empty() {
         return false;
     }
-    let disks = shared.stats.disks(shared).await;
+    let disks = node.stats.disks(node.pods).await;
     let mut any = false;
     for pod in limited {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Some(message) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk)) {
             any |= end(
-                shared,
+                node,
                 pod,
                 Order { reason: "Evicted", message, is_disruption: false, grace: GRACE },
             );
@@ -139,11 +101,11 @@ async fn end_those_over_limits(shared: &Shared, pods: &[Arc<Pod>]) -> bool {
 }
 
 /// Ends the pod that should go first.
-async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
+async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
     tracing::warn!(resource = starved.name(), "node pressure, evicting a pod");
     let candidates = match starved {
         Starved::Disk => {
-            let disks = shared.stats.disks(shared).await;
+            let disks = node.stats.disks(node.pods).await;
             let one = |pod: &Arc<Pod>| {
                 let disk = disks.get(pod.metadata.uid.as_deref()?)?;
                 let names = disk.logs.keys().chain(disk.written.keys());
@@ -155,7 +117,7 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
         }
         Starved::Memory | Starved::Processes => {
             // A cached sample may be older than the pod that causes the shortage.
-            let Ok(sample) = shared.stats.take(shared, None).await else { return };
+            let Ok(sample) = node.stats.take(node.pods, None).await else { return };
             let one = |pod: &Arc<Pod>| {
                 let uid = pod.metadata.uid.as_deref()?;
                 let found = sample.pods.iter().find(|it| it.uid == uid)?;
@@ -178,7 +140,7 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
         }
     };
     let told = |it: &Candidate| {
-        shared.orders.of(it.pod.metadata.uid.as_deref().unwrap_or_default()).is_some()
+        node.orders.of(it.pod.metadata.uid.as_deref().unwrap_or_default()).is_some()
     };
     let candidates: Vec<Candidate> = candidates;
     // What is on its way out may be enough.
@@ -187,24 +149,20 @@ async fn relieve(shared: &Shared, pods: &[Arc<Pod>], starved: Starved) {
     }
     let Some(first) = plan::first_to_go(candidates, starved) else { return };
     let threshold =
-        shared.host.settings.threshold("memory.available", shared.host.machine.memory_bytes);
+        node.host.settings.threshold("memory.available", node.host.machine.memory_bytes);
     let left = (starved == Starved::Memory).then(|| {
-        let for_pods = allocatable_memory_left(shared).saturating_add(threshold as i64).max(0);
+        let for_pods = allocatable_memory_left(node).saturating_add(threshold as i64).max(0);
         (threshold as i64, for_pods.min(memory_left().unwrap_or_default() as i64))
     });
     let message = plan::message(&first, starved, left);
-    end(
-        shared,
-        &first.pod,
-        Order { reason: "Evicted", message, is_disruption: true, grace: GRACE },
-    );
+    end(node, &first.pod, Order { reason: "Evicted", message, is_disruption: true, grace: GRACE });
 }
 
-fn end(shared: &Shared, pod: &Pod, order: Order) -> bool {
+fn end(node: Watched<'_>, pod: &Pod, order: Order) -> bool {
     let message = order.message.clone();
-    let is_new = shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+    let is_new = node.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     if is_new {
-        shared.events.pod(pod, EventType::Warning, "Evicted", message);
+        node.events.pod(pod, EventType::Warning, "Evicted", message);
     }
     is_new
 }

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::pod_state::{has_ended, is_critical};
 use crate::quantity::{binary, units};
 use crate::stats::disk::{DiskUse, PodDisk};
 
-/// From this priority on a pod is critical and stays.
-const CRITICAL: i32 = 2_000_000_000;
 const STORAGE: &str = "ephemeral-storage";
 
 /// What a node can be short of.
@@ -58,17 +57,9 @@ fn request(container: &Container, name: &str) -> i64 {
     amount(container, false, name).and_then(units).unwrap_or(0)
 }
 
-/// Whether a pod is static or has a system priority.
-pub(crate) fn is_critical(pod: &Pod) -> bool {
-    pod.spec.as_ref().and_then(|it| it.priority) >= Some(CRITICAL)
-        || crate::static_pods::is_static(pod)
-}
-
 /// Whether a pod may be evicted at all.
 pub(crate) fn may_go(pod: &Pod) -> bool {
-    !is_critical(pod)
-        && pod.metadata.deletion_timestamp.is_none()
-        && !crate::pod::plan::has_ended(pod)
+    !is_critical(pod) && pod.metadata.deletion_timestamp.is_none() && !has_ended(pod)
 }
 
 /// The pod that goes first: one that uses more than it asked for, the least important, the greediest.
@@ -161,6 +152,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::pod_state::CRITICAL;
 
     fn candidate(name: &str, priority: i32, request: &str, used: i64) -> Candidate {
         let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority,

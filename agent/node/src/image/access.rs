@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::keyring::{Login, SecretId};
-use super::{hex_sha256, reference, write_private};
+use super::{reference, write_private};
+use crate::digest::hex_sha256;
 use crate::runtime::{Image, Runtime};
 
 /// The records' file in the agent's directory.

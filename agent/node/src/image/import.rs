@@ -8,8 +8,8 @@ use std::process::Stdio;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::Error;
+use crate::command::version::Version;
 use crate::command::{command, require};
-use crate::containerd::version::Version;
 use crate::packages::Package;
 use crate::runtime::cri::Cri;
 
@@ -29,7 +29,7 @@ pub async fn import(socket: &Path, tar: &[u8]) -> Result<(), Error> {
 
 /// Imports into the containerd that an agent runs under `data_dir`.
 pub async fn import_into(data_dir: &Path, tar: &[u8]) -> Result<(), Error> {
-    import(&crate::containerd::Paths::new(data_dir).socket, tar).await
+    import(&crate::paths::Paths::new(data_dir).socket, tar).await
 }
 
 /// Imports a Docker or OCI archive, compressed or not, and returns the names of its images.
@@ -60,7 +60,7 @@ pub async fn import_from(
     let unpacked = async { unpacker?.wait_with_output().await.ok() };
     let (fed, unpacked, output) = tokio::join!(feed, unpacked, importer.wait_with_output());
     let output = output.map_err(Error::file("ctr"))?;
-    super::durable::sync_soon(socket);
+    crate::runtime::durable::sync_soon(socket);
     let failed = |command: &str, said: &[u8]| Error::Command {
         command: command.to_owned(),
         reason: String::from_utf8_lossy(said).trim().to_owned(),

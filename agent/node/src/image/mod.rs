@@ -6,7 +6,6 @@
 
 pub mod access;
 pub mod busybox;
-pub(crate) mod durable;
 pub mod import;
 pub(crate) mod keyring;
 pub mod pause;
@@ -18,7 +17,8 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
+
+use crate::digest::hex_sha256;
 
 /// What stands at one path of the image.
 #[derive(Clone, Debug)]
@@ -183,15 +183,6 @@ fn descriptor(media_type: &str, bytes: &[u8]) -> serde_json::Value {
 
 fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex_sha256(bytes))
-}
-
-pub(crate) fn hex_sha256(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-
-    Sha256::digest(bytes).iter().fold(String::new(), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
 }
 
 /// Replaces a file that only its owner may read, atomically and durably.

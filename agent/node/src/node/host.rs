@@ -2,6 +2,7 @@
 //! its allocatable resources, its devices and what its runtime supports.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::core::v1::{
@@ -13,11 +14,9 @@ use tokio::sync::Notify;
 use super::machine::{Machine, Pressure};
 use super::settings::Settings;
 use crate::cgroups::Cgroups;
-use crate::components::Addons;
 use crate::devices::Devices;
 use crate::quantity::binary;
 use crate::runtime::Features;
-use crate::static_pods::Mirrors;
 use crate::volume::image::Mounter;
 
 /// The machine under an agent. `Default` suits a simulated node: it has nothing to manage.
@@ -32,20 +31,18 @@ pub struct Host {
     /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.
     pub(crate) kubelet_dir: PathBuf,
     pub(crate) cgroups: Cgroups,
-    pub(crate) devices: Devices,
-    pub(crate) mirrors: Mirrors,
-    pub(crate) addons: Addons,
+    pub(crate) devices: Arc<Devices>,
     pub(crate) image_mounter: Mounter,
     pub(crate) pulls: crate::image::access::Pulls,
     /// Knows whether the pod network and the Service rules work.
-    pub(crate) network: std::sync::Arc<kijabi_network::Monitor>,
+    pub(crate) network: Arc<kijabi_network::Monitor>,
     /// The ports that no host port may take.
     pub(crate) reserved_ports: kijabi_network::ReservedPorts,
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.
     pub(crate) pods_exceed_memory: AtomicBool,
     /// Asks the heartbeat to report the node status now.
-    pub(crate) status_changed: Notify,
+    pub(crate) status_changed: Arc<Notify>,
 }
 
 impl Host {

@@ -56,7 +56,7 @@ impl Machine {
 
     /// The machine of a simulated node: 32 CPUs and 256 GiB, so that pods count before anything.
     pub fn hollow(name: &str) -> Self {
-        let id = &crate::image::hex_sha256(name.as_bytes())[..32];
+        let id = &crate::digest::hex_sha256(name.as_bytes())[..32];
         Self {
             cpus: 32,
             memory_bytes: 256 << 30,
@@ -111,18 +111,6 @@ pub(super) fn tasks_max() -> Option<u64> {
         .into_iter()
         .filter_map(number)
         .min()
-}
-
-/// Whether this process has CAP_SYS_RESOURCE, which some sandboxes withhold from root.
-pub(crate) fn has_sys_resource() -> bool {
-    const CAP_SYS_RESOURCE: u32 = 24;
-    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("CapEff:"))
-            .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-            .is_some_and(|caps| caps & (1 << CAP_SYS_RESOURCE) != 0)
-    })
 }
 
 /// Bytes of memory that can still be used.

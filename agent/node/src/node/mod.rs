@@ -17,7 +17,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
-pub(crate) use kijabi_client::errors::is_reason;
+use kijabi_client::errors::is_reason;
 use kijabi_common::tasks::Shutdown;
 use kube::ResourceExt as _;
 use kube::api::{Api, GetParams, Patch, PatchParams, PostParams};

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,11 +13,12 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
+use super::host::Host;
 use crate::command::command;
-use crate::eviction::Order;
-use crate::eviction::plan::is_critical;
-use crate::pod::Shared;
-use crate::pod::plan::has_ended;
+use crate::known::Known;
+use crate::orders::{Order, Orders};
+use crate::pod_spec::grace_of;
+use crate::pod_state::{has_ended, is_critical};
 
 const RETRY_EVERY: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -26,20 +26,20 @@ const SIGNAL: &str = "type='signal',sender='org.freedesktop.login1',member='Prep
 const LOGIND_DROP_INS: &str = "/run/systemd/logind.conf.d";
 
 /// Handles shutdowns until dropped. Returns at once if `shutdownGracePeriod` is zero.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let period = shared.host.settings.shutdown_grace_period;
+pub(crate) async fn run(host: &Host, known: &Known, orders: &Orders) {
+    let period = host.settings.shutdown_grace_period;
     if period.is_zero() {
         return;
     }
     loop {
-        if let Err(error) = listen(&shared, period).await {
+        if let Err(error) = listen(host, known, orders, period).await {
             tracing::warn!(%error, "graceful node shutdown is unavailable");
         }
         tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 
-async fn listen(shared: &Shared, period: Duration) -> io::Result<()> {
+async fn listen(host: &Host, known: &Known, orders: &Orders, period: Duration) -> io::Result<()> {
     let mut monitor = command("busctl")
         .args(["monitor", "--system", "--json=short", "--match", SIGNAL])
         .stdout(Stdio::piped())
@@ -52,13 +52,14 @@ async fn listen(shared: &Shared, period: Duration) -> io::Result<()> {
     while let Some(line) = lines.next_line().await? {
         let message: Value = serde_json::from_str(&line).unwrap_or_default();
         let Some(begins) = message["payload"]["data"][0].as_bool() else { continue };
-        shared.host.shutting_down.store(begins, Ordering::Relaxed);
-        shared.host.status_changed.notify_one();
+        host.shutting_down.store(begins, Ordering::Relaxed);
+        host.status_changed.notify_one();
         if begins {
             tracing::info!("the machine is shutting down, terminating pods");
-            let critical = shared.host.settings.shutdown_grace_period_critical_pods;
-            terminate(shared, period.saturating_sub(critical), |pod| !is_critical(pod)).await;
-            terminate(shared, critical, is_critical).await;
+            let critical = host.settings.shutdown_grace_period_critical_pods;
+            terminate(known, orders, period.saturating_sub(critical), |pod| !is_critical(pod))
+                .await;
+            terminate(known, orders, critical, is_critical).await;
             lock = None;
         } else if lock.is_none() {
             lock = Some(inhibit()?);
@@ -97,16 +98,16 @@ async fn allow_delay(period: Duration) -> io::Result<()> {
 }
 
 /// Terminates the selected pods and waits for them for at most `period`.
-async fn terminate(shared: &Shared, period: Duration, selects: fn(&Pod) -> bool) {
-    let remaining = || shared.known.pods().into_iter().filter(|it| selects(it) && !has_ended(it));
+async fn terminate(known: &Known, orders: &Orders, period: Duration, selects: fn(&Pod) -> bool) {
+    let remaining = || known.pods().into_iter().filter(|it| selects(it) && !has_ended(it));
     for pod in remaining() {
         let order = Order {
             reason: "Terminated",
             message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
             is_disruption: true,
-            grace: crate::pod::grace_of(&pod).min(period),
+            grace: grace_of(&pod).min(period),
         };
-        shared.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+        orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     }
     let begun = kijabi_common::clock::now();
     while begun.elapsed() < period && remaining().count() > 0 {

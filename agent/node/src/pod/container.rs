@@ -101,7 +101,7 @@ impl Worker {
         let mut objects = Objects::default();
         // A simulated container runs nothing that would read its environment. References are
         // resolved all the same: a missing ConfigMap holds the pod back as it does on a node.
-        if crate::static_pods::is_static(pod) {
+        if crate::pod_state::is_static(pod) {
             // It does not wait for the API server, which may depend on it.
             objects.services = self.services(pod).now_or_never().transpose()?.unwrap_or_default();
         } else if self.shared.volumes.is_some() {

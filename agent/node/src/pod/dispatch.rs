@@ -24,11 +24,12 @@ use super::worker::{Update, Worker};
 use super::{Shared, resize, resources, status};
 use crate::api::{ApiError, PodChange};
 use crate::cgroups::Limits;
-use crate::components::is_addon;
 use crate::events::EventType;
+use crate::known::addons::is_addon;
 use crate::limits::RELIST_EVERY;
+use crate::pod_state::{is_mirror, is_static, is_static_uid};
 use crate::runtime::{PodRecord, RuntimeError};
-use crate::static_pods::{Manifests, is_mirror, is_static, is_static_uid};
+use crate::static_pods::Manifests;
 
 /// Relists between two looks for folders of pods that are no more.
 const FOLDER_CHECK_RELISTS: u32 = 60;
@@ -110,8 +111,8 @@ struct Dispatch {
 
 impl Dispatch {
     fn change(&mut self, change: PodChange) {
-        self.shared.host.mirrors.observe(&change);
-        self.shared.host.addons.observe(&change);
+        self.shared.known.mirrors.observe(&change);
+        self.shared.known.addons.observe(&change);
         match change {
             PodChange::Applied(pod) => self.apply(*pod),
             PodChange::Deleted(pod) => {

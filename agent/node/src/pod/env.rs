@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 use super::PodError;
 use crate::downward::{self, Around};
 use crate::limits::ENV_BYTES_MAX;
+pub use crate::pod_spec::references;
 
 /// The reason for anything wrong with a container's configuration.
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
@@ -29,20 +30,6 @@ pub struct Objects {
     pub from_files: BTreeMap<String, String>,
     /// Services whose variables are set.
     pub services: Vec<Arc<Service>>,
-}
-
-/// The names of the ConfigMaps and Secrets a container's environment refers to.
-pub fn references(wanted: &Wanted) -> (BTreeSet<String>, BTreeSet<String>) {
-    let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
-    for from in wanted.env_from.iter().flatten() {
-        config_maps.extend(from.config_map_ref.as_ref().map(|it| it.name.clone()));
-        secrets.extend(from.secret_ref.as_ref().map(|it| it.name.clone()));
-    }
-    for source in wanted.env.iter().flatten().filter_map(|it| it.value_from.as_ref()) {
-        config_maps.extend(source.config_map_key_ref.as_ref().map(|it| it.name.clone()));
-        secrets.extend(source.secret_key_ref.as_ref().map(|it| it.name.clone()));
-    }
-    (config_maps, secrets)
 }
 
 /// The environment, later values of a name in the place of earlier ones.

@@ -13,6 +13,7 @@ use super::worker::Worker;
 use super::{Failure, PodError, Waiting, ephemeral, files, image, spec};
 use crate::events::EventType;
 use crate::pod_logs::VAR_LOG;
+use crate::pod_spec::grace_of;
 use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Observed, RunState, SandboxSpec};
 
@@ -26,12 +27,6 @@ pub(super) struct Outcome {
     pub(super) changed: bool,
     /// Something failed; its retry time is noted.
     pub(super) failed: bool,
-}
-
-/// How long a pod's containers have to end when nothing else is asked for.
-pub(crate) fn grace_of(pod: &Pod) -> Duration {
-    let seconds = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
-    Duration::from_secs(seconds.unwrap_or(30).max(0) as u64)
 }
 
 fn deleted() -> PodError {

@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 use super::backoff::{Backoff, Millis};
 use super::{Failure, PodError, Shared, Waiting, logins};
 use crate::events::EventType;
-use crate::eviction::plan::is_critical;
 use crate::image::reference;
 use crate::node::machine::Pressure;
+use crate::pod_state::is_critical;
 use crate::runtime::Image;
 use crate::volume::{Places, is_mounted};
 

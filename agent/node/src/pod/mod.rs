@@ -20,7 +20,6 @@ mod grpc;
 mod hooks;
 mod http;
 mod image;
-mod known;
 mod logins;
 pub mod plan;
 mod probe;
@@ -42,18 +41,16 @@ use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
 pub(crate) use self::dispatch::run_gated;
-pub(crate) use self::execute::grace_of;
-pub use self::known::Known;
 pub use self::resize::Actuated;
-pub(crate) use self::resources::{cgroup, pod_limit};
 use crate::api::ObjectSource;
 use crate::downward::Around;
 use crate::events::Recorder;
-use crate::eviction::Orders;
+pub use crate::known::Known;
 use crate::node::host::Host;
+use crate::orders::Orders;
 use crate::policies::Isolation;
 use crate::runtime::{Observed, RunState, Runtime};
-use crate::stats::Stats;
+use crate::stats::{Measured, Stats};
 use crate::volume::Volumes;
 
 /// Why a container waits, as its status shows it.
@@ -216,6 +213,18 @@ pub struct Shared {
     pub orders: Orders,
     /// What keeps connections from the pods; none where the network is somebody else's.
     pub isolation: Option<Arc<Isolation>>,
+}
+
+impl Shared {
+    /// What statistics are taken of.
+    pub(crate) fn measured(&self) -> Measured<'_> {
+        Measured {
+            runtime: self.runtime.as_ref(),
+            known: &self.known,
+            cgroup: &self.node.cgroup,
+            volumes: self.volumes.as_ref(),
+        }
+    }
 }
 
 /// Why something could not be done for a pod. Shown to the user as it is.

@@ -360,7 +360,7 @@ fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option
 /// What of a container, when changed, makes a new one necessary: its image, all that may change.
 pub fn hash_of(wanted: &Wanted) -> String {
     let image = wanted.image.as_deref().unwrap_or_default();
-    crate::image::hex_sha256(format!("{}\0{image}", wanted.name).as_bytes())[..16].to_owned()
+    crate::digest::hex_sha256(format!("{}\0{image}", wanted.name).as_bytes())[..16].to_owned()
 }
 
 /// Starts a container, unless its back-off, or an earlier failure to start it, says to wait.

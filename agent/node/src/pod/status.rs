@@ -16,6 +16,7 @@ use super::ephemeral::ephemeral_containers;
 use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
+pub use crate::pod_state::is_ready;
 use crate::runtime::{Container, RunState};
 use crate::time::{from_nanos, time};
 
@@ -75,11 +76,6 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
         start_time: before.start_time.or_else(|| Some(time(context.now))),
         ..PodStatus::default()
     }
-}
-
-/// Whether the `Ready` condition is true.
-pub fn is_ready(status: &PodStatus) -> bool {
-    status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True")
 }
 
 /// The status of a pod that this node does not take.

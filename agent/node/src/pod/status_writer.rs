@@ -47,7 +47,7 @@ impl StatusWriter {
         pod: &Pod,
         status: Arc<PodStatus>,
     ) -> bool {
-        if crate::static_pods::is_static(pod) {
+        if crate::pod_state::is_static(pod) {
             self.written = Some(status);
             return true;
         }

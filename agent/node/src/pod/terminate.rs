@@ -12,12 +12,12 @@ use futures::future::{join, join_all, try_join_all};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kijabi_client::pods::is_terminal;
 
-use super::execute::grace_of;
 use super::worker::{Update, Worker};
 use super::{Shared, resources, status};
 use crate::api::ApiError;
 use crate::events::EventType;
-use crate::eviction::Order;
+use crate::orders::Order;
+use crate::pod_spec::grace_of;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, RuntimeError};
 

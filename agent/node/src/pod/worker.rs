@@ -148,7 +148,7 @@ impl Worker {
             self.shared.known.note(&self.uid, shown.clone());
             self.pending_resize.clone_from(&update.pending_resize);
             // No API object carries the status of a static pod.
-            let pod = if crate::static_pods::is_static(&shown) { &shown } else { &update.pod };
+            let pod = if crate::pod_state::is_static(&shown) { &shown } else { &update.pod };
             // Boxed, so that an idle worker holds no room for it.
             let mut wait = Box::pin(self.sync(pod)).await;
             if self.resize.error.is_some() {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use k8s_cri::v1;
 
+use super::DiskUse;
 use super::{
     Auth, Container, ContainerSpec, Device, Dns, Features, HandlerFeatures, Health, Image, Mount,
     PodRecord, Profile, Propagation, Resources, RunState, Sandbox, SandboxSpec, Security, Sharing,
     USER_NAMESPACE_IDS, label,
 };
-use crate::stats::disk::DiskUse;
 
 pub(super) fn health(status: &v1::RuntimeStatus) -> Health {
     let problem = |kind: &str| {

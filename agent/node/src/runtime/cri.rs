@@ -15,12 +15,12 @@ use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::DiskUse;
 use super::{
     Auth, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord, Resources,
     Result, Runtime, RuntimeError, SandboxSpec, Version, convert, label, progress, stream,
 };
 use crate::limits::RUNTIME_CALL_MAX;
-use crate::stats::disk::DiskUse;
 
 /// A CRI runtime. Clones share the connection.
 #[derive(Clone)]
@@ -353,7 +353,7 @@ impl Runtime for Cri {
         tokio::select! {
             answer = call(Duration::MAX, client.pull_image(request)) => {
                 let image = answer?.image_ref;
-                crate::image::durable::sync_soon(&self.socket);
+                super::durable::sync_soon(&self.socket);
                 Ok(image)
             }
             () = progress::stalled(&self.channel) => Err(RuntimeError::Timeout),

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::DiskUse;
 use super::{
     Auth, Container, ContainerSpec, ExecOutput, Features, Health, Image, Observed, PodRecord,
     Resources, Result, RunState, Runtime, RuntimeError, Sandbox, SandboxSpec, Version, label,
     stream,
 };
-use crate::stats::disk::DiskUse;
 
 /// First address of the range simulated pods get theirs from.
 const FIRST_ADDRESS: u32 = u32::from_be_bytes([198, 18, 0, 0]);
@@ -60,7 +60,7 @@ impl Memory {
 
     fn id(&self, uid: &str) -> String {
         let number = self.ids.fetch_add(1, Ordering::Relaxed);
-        crate::image::hex_sha256(format!("{uid}/{number}").as_bytes())
+        crate::digest::hex_sha256(format!("{uid}/{number}").as_bytes())
     }
 
     fn with_container<T>(&self, id: &str, act: impl FnOnce(&mut Container) -> T) -> Result<T> {

@@ -6,6 +6,8 @@
 
 mod convert;
 pub mod cri;
+mod disk_use;
+pub(crate) mod durable;
 pub mod memory;
 mod progress;
 mod spec;
@@ -14,8 +16,8 @@ pub mod stream;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use self::disk_use::DiskUse;
 pub use self::spec::*;
-use crate::stats::disk::DiskUse;
 
 /// Label keys under which pods and containers are found again after a restart of the agent.
 pub mod label {

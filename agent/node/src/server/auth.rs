@@ -101,7 +101,7 @@ impl Auth {
     async fn review(&self, api_version: &str, kind: &str, spec: Value) -> Option<Value> {
         let Some(client) = &self.client else { return Some(Value::Null) };
         let body = json!({"apiVersion": api_version, "kind": kind, "spec": spec}).to_string();
-        let key = crate::image::hex_sha256(body.as_bytes());
+        let key = crate::digest::hex_sha256(body.as_bytes());
         if let Some((_, status)) = self.cache.lock().get(&key).filter(|it| it.0 > clock::now()) {
             return Some(status.clone());
         }

@@ -15,7 +15,7 @@ pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 
 /// Answers `/stats/summary`, `/metrics/resource` and `/metrics/cadvisor`.
 pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response<Body> {
-    let sample = match shared.stats.sample(shared).await {
+    let sample = match shared.stats.sample(shared.measured()).await {
         Ok(sample) => sample,
         Err(error) => return text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     };
@@ -26,10 +26,11 @@ pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response
         }
         _ => {
             let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");
-            let disks = if is_short { None } else { Some(shared.stats.disks(shared).await) };
+            let disks =
+                if is_short { None } else { Some(shared.stats.disks(shared.measured()).await) };
             let data = shared.volumes.as_ref().map(|it| it.folder());
             let mut summary = stats::summary(&shared.node.name, data, &sample, disks.as_deref());
-            crate::components::add_usage(shared, &mut summary).await;
+            crate::components::add_usage(&shared.known, &mut summary).await;
             (JSON, summary.to_string())
         }
     };

@@ -305,8 +305,9 @@ fn is_shown_running(pod: &Pod, id: &str) -> bool {
 
 /// The pod of this name, if it has no worker and stands for a part of this process.
 fn component_pod(shared: &Shared, namespace: &str, pod: &str) -> Option<Arc<Pod>> {
-    let mirror = || shared.host.mirrors.find(namespace, pod).filter(|_| namespace == "kube-system");
-    shared.host.addons.find(namespace, pod).or_else(mirror)
+    let mirror =
+        || shared.known.mirrors.find(namespace, pod).filter(|_| namespace == "kube-system");
+    shared.known.addons.find(namespace, pod).or_else(mirror)
 }
 
 fn component_log(

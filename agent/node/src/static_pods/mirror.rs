@@ -4,6 +4,7 @@
 // them, so `kubectl exec` has nothing to enter.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,83 +13,46 @@ use kijabi_client::well_known::MIRROR;
 use kijabi_common::supervisor;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
-use parking_lot::Mutex;
 use serde_json::json;
 
-use super::{bind, is_static};
-use crate::api::{ApiError, PodChange};
+use super::bind;
+use crate::api::{ApiError, ObjectSource};
 use crate::components::{self, Run};
-use crate::pod::status::is_ready;
-use crate::pod::{NodeContext, Shared};
-use crate::pod_spec::app_containers;
+use crate::known::Known;
+use crate::known::mirrors::COMPONENT_IMAGE;
+use crate::pod_state::{is_ready, is_static};
 use crate::time;
 
-const COMPONENT_IMAGE: &str = concat!("kijabi:", env!("CARGO_PKG_VERSION"));
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
-pub(crate) fn is_mirror(pod: &Pod) -> bool {
-    pod.annotations().contains_key(MIRROR)
-}
-
-/// This node's mirror pods as the pod watch shows them; `None` until the first list.
-#[derive(Default)]
-pub(crate) struct Mirrors(Mutex<Option<Vec<Arc<Pod>>>>);
-
-impl Mirrors {
-    pub(crate) fn observe(&self, change: &PodChange) {
-        let mut mirrors = self.0.lock();
-        match change {
-            PodChange::Listed(pods) => {
-                *mirrors =
-                    Some(pods.iter().filter(|it| is_mirror(it)).cloned().map(Arc::new).collect());
-            }
-            PodChange::Applied(pod) | PodChange::Deleted(pod) => {
-                let mirrors = mirrors.get_or_insert_default();
-                mirrors.retain(|it| it.metadata.uid != pod.metadata.uid);
-                if is_mirror(pod) && matches!(change, PodChange::Applied(_)) {
-                    mirrors.push(Arc::new(Pod::clone(pod)));
-                }
-            }
-        }
-    }
-
-    /// The mirror pods of control plane components.
-    pub(crate) fn of_components(&self) -> Vec<Arc<Pod>> {
-        let is_component = |pod: &&Arc<Pod>| {
-            app_containers(pod).iter().all(|it| it.image.as_deref() == Some(COMPONENT_IMAGE))
-                && pod.labels().get("tier").is_some_and(|tier| tier == "control-plane")
-        };
-        self.0.lock().iter().flatten().filter(is_component).cloned().collect()
-    }
-
-    pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let is_named = |it: &&Arc<Pod>| {
-            it.metadata.namespace.as_deref() == Some(namespace) && it.name_any() == name
-        };
-        self.0.lock().iter().flatten().find(is_named).cloned()
-    }
+/// The node whose pods are mirrored.
+#[derive(Clone, Copy)]
+pub(crate) struct Mirrored<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) ip: IpAddr,
+    pub(crate) known: &'a Known,
+    pub(crate) source: &'a dyn ObjectSource,
 }
 
 /// Keeps the mirror pods up to date until dropped.
 pub(crate) async fn publish(
-    shared: Arc<Shared>,
+    node: Mirrored<'_>,
     client: kube::Client,
     components: Vec<&'static str>,
 ) {
-    let mut components: Vec<_> =
-        components.iter().map(|name| Component::new(name, &shared.node)).collect();
-    let mut publisher = Publisher { shared, client, sent: BTreeMap::new() };
+    let mut components: Vec<_> = components.iter().map(|name| Component::new(name, node)).collect();
+    let mut publisher = Publisher { node, client, sent: BTreeMap::new() };
     let mut wait = SYNC_EVERY;
     loop {
         tokio::time::sleep(std::mem::replace(&mut wait, SYNC_EVERY)).await;
-        let Some(mirrors) = publisher.shared.host.mirrors.0.lock().clone() else { continue };
-        let mut sources = publisher.shared.known.pods();
+        let Some(mirrors) = node.known.mirrors.0.lock().clone() else { continue };
+        let mut sources = node.known.pods();
         sources.retain(|pod| is_static(pod));
         let failures = supervisor::failures();
         for component in &mut components {
             let is_healthy = !failures.contains_key(component.name);
-            sources.push(component.pod(is_healthy, &publisher.shared.node));
+            sources.push(component.pod(is_healthy, node));
         }
         publisher.sent.retain(|uid, _| mirrors.iter().any(|it| it.metadata.uid == *uid));
         let mut results = Vec::new();
@@ -111,14 +75,14 @@ pub(crate) async fn publish(
     }
 }
 
-struct Publisher {
-    shared: Arc<Shared>,
+struct Publisher<'a> {
+    node: Mirrored<'a>,
     client: kube::Client,
     /// The status last written, by UID of the mirror pod.
     sent: BTreeMap<Option<String>, PodStatus>,
 }
 
-impl Publisher {
+impl Publisher<'_> {
     fn api(&self, pod: &Pod) -> Api<Pod> {
         Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default())
     }
@@ -126,7 +90,7 @@ impl Publisher {
     async fn create(&self, source: &Pod) -> Result<(), ApiError> {
         // Without their Node the garbage collector would delete them as fast as they are created.
         let nodes = Api::<Node>::all(self.client.clone());
-        let owner = nodes.get(&self.shared.node.name).await?.controller_owner_ref(&());
+        let owner = nodes.get(self.node.name).await?.controller_owner_ref(&());
         let mut mirror = Pod { status: None, ..source.clone() };
         let hash = mirror.metadata.uid.take().unwrap_or_default();
         mirror.annotations_mut().insert(MIRROR.to_owned(), hash);
@@ -140,11 +104,7 @@ impl Publisher {
         let (name, uid) = (mirror.name_any(), mirror.uid());
         let Some(source) = source.filter(|_| mirror.metadata.deletion_timestamp.is_none()) else {
             let namespace = mirror.namespace().unwrap_or_default();
-            return self
-                .shared
-                .source
-                .delete_pod(&namespace, &name, &uid.unwrap_or_default())
-                .await;
+            return self.node.source.delete_pod(&namespace, &name, &uid.unwrap_or_default()).await;
         };
         let Some(status) = &source.status else { return Ok(()) };
         let is_overwritten = mirror.status.as_ref().is_some_and(is_ready) != is_ready(status);
@@ -166,7 +126,7 @@ struct Component {
 }
 
 impl Component {
-    fn new(name: &'static str, node: &NodeContext) -> Self {
+    fn new(name: &'static str, node: Mirrored<'_>) -> Self {
         let (key, description) = components::DESCRIPTION;
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {
@@ -182,11 +142,11 @@ impl Component {
         .expect("the literal above is a pod");
         let run = Run { started_at: time::time(time::now()), restarts: 0, is_ready: true };
         let status = Some(components::status(&pod, &run, node.ip, &run.started_at));
-        Self { name, pod: Arc::new(Pod { status, ..bind(pod, &node.name) }), run }
+        Self { name, pod: Arc::new(Pod { status, ..bind(pod, node.name) }), run }
     }
 
     /// Its pod, which is not ready after a failure and counts the recovery as a restart.
-    fn pod(&mut self, is_healthy: bool, node: &NodeContext) -> Arc<Pod> {
+    fn pod(&mut self, is_healthy: bool, node: Mirrored<'_>) -> Arc<Pod> {
         if self.run.is_ready != is_healthy {
             let now = time::time(time::now());
             self.run.is_ready = is_healthy;

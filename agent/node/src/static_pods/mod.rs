@@ -12,24 +12,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::Value;
 
-pub(crate) use self::mirror::{Mirrors, is_mirror, publish};
+pub(crate) use self::mirror::{Mirrored, publish};
 use crate::limits::MANIFEST_BYTES_MAX;
-use crate::pod_spec::{all_containers, app_containers};
+use crate::pod_spec::{all_containers, app_containers, references};
+use crate::pod_state::UID_LENGTH;
 
 const HASH: &str = "kubernetes.io/config.hash";
-
-/// Hex digits in the UID of a static pod. The API server assigns UUIDs, which are longer.
-const UID_LENGTH: usize = 32;
-
-/// Whether a pod comes from a manifest file.
-pub(crate) fn is_static(pod: &Pod) -> bool {
-    pod.metadata.resource_version.is_none()
-        && pod.metadata.uid.as_deref().is_some_and(is_static_uid)
-}
-
-pub(crate) fn is_static_uid(uid: &str) -> bool {
-    uid.len() == UID_LENGTH
-}
 
 /// The manifest files last read: their text and the last valid pod of each.
 #[derive(Default)]
@@ -114,7 +102,7 @@ fn validate(pod: &Pod) -> Result<(), String> {
             return Err(format!("{name:?} is not a lowercase RFC 1123 name"));
         }
     }
-    let mut from_env = all_containers(pod).map(crate::pod::env::references);
+    let mut from_env = all_containers(pod).map(references);
     if from_env.any(|(maps, secrets)| !maps.is_empty() || !secrets.is_empty())
         || pod.spec.as_ref().is_some_and(|it| it.service_account_name.is_some())
         || volumes.any(|it| {
@@ -136,7 +124,7 @@ fn bind(mut pod: Pod, node: &str) -> Pod {
         effect: Some("NoExecute".to_owned()),
         ..Toleration::default()
     });
-    let hash = crate::image::hex_sha256(serde_json::json!(pod).to_string().as_bytes())
+    let hash = crate::digest::hex_sha256(serde_json::json!(pod).to_string().as_bytes())
         [..UID_LENGTH]
         .to_owned();
     let given = std::mem::take(&mut pod.metadata);

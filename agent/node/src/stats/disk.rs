@@ -7,36 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::Disks;
+use super::{Disks, Measured};
 use crate::limits::DISK_ENTRIES_MAX;
-use crate::pod::Shared;
+pub use crate::runtime::DiskUse;
 use crate::runtime::RunState;
 
 /// Bytes of a block in a file's `st_blocks`.
 const BLOCK: u64 = 512;
-
-/// Room on a disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskUse {
-    /// Bytes.
-    pub bytes: u64,
-    /// Files and folders.
-    pub inodes: u64,
-}
-
-impl std::ops::Add for DiskUse {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
-    }
-}
-
-impl std::iter::Sum for DiskUse {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, one| sum + one)
-    }
-}
 
 /// What one pod has written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,10 +47,10 @@ struct Folders {
 }
 
 /// Counts for all pods of the node.
-pub(super) async fn measure(shared: &Shared) -> Disks {
-    let Some(volumes) = &shared.volumes else { return Disks::new() };
-    let written = shared.runtime.written().await.unwrap_or_default();
-    let records = shared.runtime.list().await.unwrap_or_default();
+pub(super) async fn measure(node: Measured<'_>) -> Disks {
+    let Some(volumes) = node.volumes else { return Disks::new() };
+    let written = node.runtime.written().await.unwrap_or_default();
+    let records = node.runtime.list().await.unwrap_or_default();
     let folders: Vec<Folders> = records
         .iter()
         .map(|(uid, pod)| Folders {

@@ -22,9 +22,10 @@ use self::disk::PodDisk;
 pub(crate) use self::host::Interface;
 pub(crate) use self::prometheus::{cadvisor, resource};
 pub(crate) use self::summary::summary;
-use crate::pod::Shared;
-use crate::runtime::{PodRecord, RunState, RuntimeError};
-use crate::{pod, time};
+use crate::known::Known;
+use crate::runtime::{PodRecord, RunState, Runtime, RuntimeError};
+use crate::volume::Volumes;
+use crate::{pod_resources, time};
 
 /// How long a sample is given to whoever asks.
 const FRESH: Duration = Duration::from_secs(5);
@@ -88,6 +89,16 @@ pub(crate) struct Sample {
 /// What pods have written to the disk, by uid.
 pub(crate) type Disks = BTreeMap<String, PodDisk>;
 
+/// The node whose pods are measured.
+#[derive(Clone, Copy)]
+pub(crate) struct Measured<'a> {
+    pub(crate) runtime: &'a dyn Runtime,
+    pub(crate) known: &'a Known,
+    /// The cgroup above all pods.
+    pub(crate) cgroup: &'a str,
+    pub(crate) volumes: Option<&'a Volumes>,
+}
+
 /// Takes samples when they are asked for.
 #[derive(Debug, Default)]
 pub struct Stats {
@@ -98,7 +109,7 @@ pub struct Stats {
 
 impl Stats {
     /// How things are, at most a few seconds ago.
-    pub(crate) async fn sample(&self, shared: &Shared) -> Result<Arc<Sample>, RuntimeError> {
+    pub(crate) async fn sample(&self, node: Measured<'_>) -> Result<Arc<Sample>, RuntimeError> {
         // Whoever comes meanwhile waits here and gets the same.
         let mut last = self.last.lock().await;
         if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < FRESH) {
@@ -108,12 +119,12 @@ impl Stats {
         let before = match before {
             Some(before) => before,
             None => {
-                let first = Arc::new(self.take(shared, None).await?);
+                let first = Arc::new(self.take(node, None).await?);
                 tokio::time::sleep(FIRST_RATE).await;
                 first
             }
         };
-        let sample = Arc::new(self.take(shared, Some(&before)).await?);
+        let sample = Arc::new(self.take(node, Some(&before)).await?);
         *last = Some(sample.clone());
         Ok(sample)
     }
@@ -124,13 +135,13 @@ impl Stats {
     }
 
     /// What pods have written to the disk, at most a minute ago.
-    pub(crate) async fn disks(&self, shared: &Shared) -> Arc<Disks> {
+    pub(crate) async fn disks(&self, node: Measured<'_>) -> Arc<Disks> {
         let mut last = self.disks.lock().await;
         if let Some((_, disks)) = last.as_ref().filter(|(expiry, _)| clock::now() < *expiry) {
             return disks.clone();
         }
         let begun = clock::now();
-        let disks = Arc::new(disk::measure(shared).await);
+        let disks = Arc::new(disk::measure(node).await);
         // Small volumes are cheap to measure, so one that fills up is noticed soon.
         let lifetime = (begun.elapsed() * 50).clamp(FRESH, DISK_FRESH);
         *last = Some((clock::now() + lifetime, disks.clone()));
@@ -140,15 +151,15 @@ impl Stats {
     /// How things are now, with rates if there is a sample `before`.
     pub(crate) async fn take(
         &self,
-        shared: &Shared,
+        node: Measured<'_>,
         before: Option<&Arc<Sample>>,
     ) -> Result<Sample, RuntimeError> {
-        let records = shared.runtime.list().await?;
+        let records = node.runtime.list().await?;
         let mut pods = Vec::new();
-        for known in shared.known.pods() {
+        for known in node.known.pods() {
             let uid = known.metadata.uid.as_deref().unwrap_or_default();
             if let Some(record) = records.get(uid) {
-                pods.push(named(uid, pod::cgroup(&shared.node.cgroup, &known), record));
+                pods.push(named(uid, pod_resources::cgroup(node.cgroup, &known), record));
             }
         }
         let (groups, before) = (self.groups.clone(), before.cloned());

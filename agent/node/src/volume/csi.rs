@@ -23,7 +23,7 @@ use crate::csi::wire::{
     VolumeCapability,
 };
 use crate::csi::{Driver, Drivers};
-use crate::image::hex_sha256;
+use crate::digest::hex_sha256;
 use crate::limits::ATTACH_MAX;
 
 /// How often it is asked whether a volume is attached.

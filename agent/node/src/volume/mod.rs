@@ -41,6 +41,7 @@ use self::owners::Owners;
 use self::payload::Ingredients;
 use self::tokens::Tokens;
 use crate::api::ObjectSource;
+pub(crate) use crate::blocking::blocking;
 use crate::containerd::Paths;
 use crate::containerd::teardown::{mounts_below, unmount_below};
 use crate::csi::Drivers;
@@ -204,7 +205,7 @@ impl Volumes {
             // A tmpfs is no larger than the memory that the pod may use.
             let limits = [
                 empty.size_limit.as_ref().and_then(units),
-                crate::pod::pod_limit(from.pod, "memory"),
+                crate::pod_resources::pod_limit(from.pod, "memory"),
                 Some(from.around.allocatable.1),
             ];
             let size = limits.into_iter().flatten().filter(|it| *it > 0).min();
@@ -287,15 +288,6 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
             || it.volume_devices.iter().flatten().any(|it| it.name == volume)
             || files.any(|it| it.volume_name == volume)
     })
-}
-
-/// Runs file work where it may block.
-pub(crate) async fn blocking<T, F>(work: F) -> Result<T, String>
-where
-    T: Send + 'static,
-    F: FnOnce() -> Result<T, String> + Send + 'static,
-{
-    kijabi_common::tasks::blocking(work).await.map_err(|error| error.to_string())?
 }
 
 /// The field of a volume that says what it is.

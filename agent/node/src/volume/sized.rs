@@ -8,8 +8,8 @@ use rustix::fs::StatVfs;
 use super::disk_image::DiskImage;
 use super::{blocking, expand};
 use crate::api::ObjectSource;
+use crate::capabilities::has_sys_resource;
 use crate::limits::OBJECT_SYNC_MAX;
-use crate::node::machine::has_sys_resource;
 
 /// Where disk images are mounted, relative to a pod's directory.
 pub(super) const MOUNTS: &str = "volumes/kijabi~local-path";

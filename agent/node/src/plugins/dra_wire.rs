@@ -8,54 +8,54 @@ use serde::{Deserialize, Serialize};
 
 /// The request of both NodePrepareResources and NodeUnprepareResources.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Request {
+pub(crate) struct Request {
     #[prost(message, repeated, tag = "1")]
-    pub(super) claims: Vec<Claim>,
+    pub(crate) claims: Vec<Claim>,
 }
 
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(crate) struct Claim {
     #[prost(string, tag = "1")]
-    pub(super) namespace: String,
+    pub(crate) namespace: String,
     #[prost(string, tag = "2")]
-    pub(super) uid: String,
+    pub(crate) uid: String,
     #[prost(string, tag = "3")]
-    pub(super) name: String,
+    pub(crate) name: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct PrepareResponse {
+pub(crate) struct PrepareResponse {
     /// By claim uid.
     #[prost(btree_map = "string, message", tag = "1")]
-    pub(super) claims: BTreeMap<String, Prepared>,
+    pub(crate) claims: BTreeMap<String, Prepared>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Prepared {
+pub(crate) struct Prepared {
     #[prost(message, repeated, tag = "1")]
-    pub(super) devices: Vec<Device>,
+    pub(crate) devices: Vec<Device>,
     #[prost(string, tag = "2")]
-    pub(super) error: String,
+    pub(crate) error: String,
 }
 
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
-pub(super) struct Device {
+pub(crate) struct Device {
     /// Empty if the device belongs to all requests.
     #[prost(string, repeated, tag = "1")]
-    pub(super) request_names: Vec<String>,
+    pub(crate) request_names: Vec<String>,
     #[prost(string, repeated, tag = "4")]
-    pub(super) cdi_device_ids: Vec<String>,
+    pub(crate) cdi_device_ids: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct UnprepareResponse {
+pub(crate) struct UnprepareResponse {
     /// By claim uid.
     #[prost(btree_map = "string, message", tag = "1")]
-    pub(super) claims: BTreeMap<String, Unprepared>,
+    pub(crate) claims: BTreeMap<String, Unprepared>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Unprepared {
+pub(crate) struct Unprepared {
     #[prost(string, tag = "1")]
-    pub(super) error: String,
+    pub(crate) error: String,
 }

@@ -3,7 +3,7 @@
 use crate::Error;
 
 /// What `containerd --version` or `ctr --version` prints.
-pub(crate) struct Version(pub(super) String);
+pub(crate) struct Version(pub(crate) String);
 
 impl Version {
     pub(crate) async fn of(program: &str) -> Result<Self, Error> {

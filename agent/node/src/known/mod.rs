@@ -1,6 +1,9 @@
-//! The pods of this node as they were last seen and reported, for the node server.
+//! The pods of this node as they were last seen and reported, for all but their workers.
 //!
 //! Must not know: who asks. A newcomer's trap: it is a copy for readers; workers never read it.
+
+pub(crate) mod addons;
+pub(crate) mod mirrors;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +11,17 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
+use self::addons::Addons;
+use self::mirrors::Mirrors;
+
 /// Pods by uid.
 #[derive(Debug, Default)]
 pub struct Known {
     pods: Mutex<BTreeMap<String, Arc<Pod>>>,
     probes: Mutex<BTreeMap<String, ProbeCounts>>,
+    /// The pods that have no worker.
+    pub(crate) addons: Addons,
+    pub(crate) mirrors: Mirrors,
 }
 
 /// How often a pod's probes ran, by container name, probe type and success.
@@ -20,17 +29,17 @@ type ProbeCounts = BTreeMap<(String, &'static str, bool), u64>;
 
 impl Known {
     /// Notes a pod's newest state.
-    pub(super) fn note(&self, uid: &str, pod: Arc<Pod>) {
+    pub(crate) fn note(&self, uid: &str, pod: Arc<Pod>) {
         self.pods.lock().insert(uid.to_owned(), pod);
     }
 
     /// Forgets a pod.
-    pub(super) fn forget(&self, uid: &str) {
+    pub(crate) fn forget(&self, uid: &str) {
         self.pods.lock().remove(uid);
         self.probes.lock().remove(uid);
     }
 
-    pub(super) fn count_probe(&self, uid: &str, container: &str, kind: &'static str, good: bool) {
+    pub(crate) fn count_probe(&self, uid: &str, container: &str, kind: &'static str, good: bool) {
         let mut probes = self.probes.lock();
         *probes
             .entry(uid.to_owned())

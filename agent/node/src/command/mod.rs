@@ -1,5 +1,7 @@
 //! System programs that the agent calls, with the agent's error type.
 
+pub(crate) mod version;
+
 pub(crate) use kijabi_network::command::{command, find};
 
 use crate::Error;

@@ -9,9 +9,8 @@ use kijabi_common::clock::{self, Instant};
 use kube::api::{Api, DeleteParams, ListParams};
 use parking_lot::Mutex;
 
-use super::wire::{Claim, Device, PrepareResponse, Request, UnprepareResponse};
-use crate::csi::call;
-use crate::csi::wire::PluginInfo;
+use super::dra_wire::{Claim, Device, PrepareResponse, Request, UnprepareResponse};
+use super::{PluginInfo, call};
 
 /// How long a driver may be gone, as for an update, before its ResourceSlices are deleted.
 const WIPE_DELAY: Duration = Duration::from_secs(30);
@@ -37,7 +36,7 @@ static SERVICES: [Service; 2] = [
 
 /// One running instance of a driver.
 #[derive(Clone)]
-pub(super) struct Plugin {
+pub(crate) struct Plugin {
     driver: String,
     registration: PathBuf,
     endpoint: PathBuf,
@@ -80,7 +79,7 @@ impl Plugins {
         true
     }
 
-    pub(super) fn get(&self, driver: &str) -> Result<Plugin, String> {
+    pub(crate) fn get(&self, driver: &str) -> Result<Plugin, String> {
         let found = self.all.lock().iter().rfind(|plugin| plugin.driver == driver).cloned();
         found.ok_or_else(|| format!("DRA driver {driver} is not registered"))
     }
@@ -109,7 +108,7 @@ impl Plugins {
 }
 
 impl Plugin {
-    pub(super) async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, String> {
+    pub(crate) async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, String> {
         let request = Request { claims: vec![claim.clone()] };
         let mut response: PrepareResponse =
             call(&self.endpoint, self.service.prepare, request).await?;
@@ -117,7 +116,7 @@ impl Plugin {
         if result.error.is_empty() { Ok(result.devices) } else { Err(result.error) }
     }
 
-    pub(super) async fn unprepare(&self, claim: &Claim) -> Result<(), String> {
+    pub(crate) async fn unprepare(&self, claim: &Claim) -> Result<(), String> {
         let request = Request { claims: vec![claim.clone()] };
         let mut response: UnprepareResponse =
             call(&self.endpoint, self.service.unprepare, request).await?;

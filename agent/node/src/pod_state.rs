@@ -1,0 +1,36 @@
+//! What kind of pod an object is, and how far it has come. Pure.
+
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+pub use kijabi_client::pods::has_ended;
+use kijabi_client::well_known::MIRROR;
+use kube::ResourceExt as _;
+
+/// Hex digits in the UID of a static pod. The API server assigns UUIDs, which are longer.
+pub(crate) const UID_LENGTH: usize = 32;
+
+/// From this priority on a pod is critical and stays.
+pub(crate) const CRITICAL: i32 = 2_000_000_000;
+
+/// Whether the `Ready` condition is true.
+pub fn is_ready(status: &PodStatus) -> bool {
+    status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True")
+}
+
+/// Whether a pod comes from a manifest file.
+pub(crate) fn is_static(pod: &Pod) -> bool {
+    pod.metadata.resource_version.is_none()
+        && pod.metadata.uid.as_deref().is_some_and(is_static_uid)
+}
+
+pub(crate) fn is_static_uid(uid: &str) -> bool {
+    uid.len() == UID_LENGTH
+}
+
+pub(crate) fn is_mirror(pod: &Pod) -> bool {
+    pod.annotations().contains_key(MIRROR)
+}
+
+/// Whether a pod is static or has a system priority.
+pub(crate) fn is_critical(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|it| it.priority) >= Some(CRITICAL) || is_static(pod)
+}
