@@ -97,7 +97,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
     let _ = node_ready.send(());
     // A node whose pod dispatcher has failed must not go on reporting itself as ready.
-    pods.await.map_err(|error| Error::Config(format!("the pod dispatcher failed: {error}")))?;
+    pods.await.map_err(|error| Error::config(format!("the pod dispatcher failed: {error}")))?;
     let _ = heart.await;
     let _ = proxy.await;
     Ok(())

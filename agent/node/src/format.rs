@@ -14,7 +14,7 @@ pub(crate) fn check(data: &Path) -> Result<(), Error> {
     let file = data.join("format");
     let found = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok());
     match found.filter(|found: &u32| *found > KNOWN) {
-        Some(found) => Err(Error::Config(format!(
+        Some(found) => Err(Error::config(format!(
             "{} was written by a newer version of Kijabi (format {found}; this one knows {KNOWN}): \
              start that version",
             data.display()

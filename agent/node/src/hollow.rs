@@ -67,7 +67,7 @@ impl Config {
 /// Runs the simulated nodes until `shutdown`.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
     if config.count > NODES_MAX {
-        return Err(Error::Config(format!(
+        return Err(Error::config(format!(
             "{} hollow nodes requested; the maximum is {NODES_MAX}",
             config.count
         )));

@@ -41,7 +41,7 @@ pub(super) fn containerd_toml(
     registries: &Registries,
     extra: Table,
 ) -> Result<String, Error> {
-    let invalid = |error| Error::Config(format!("containerd's configuration: {error}"));
+    let invalid = |error| Error::config(format!("containerd's configuration: {error}"));
     let mut all = base(paths)?.parse::<Table>().map_err(|error| invalid(error.to_string()))?;
     let mut set = |keys: &[&str], value: Value| merge(&mut all, nested(keys, value));
     if version.is_2_or_later() {
@@ -138,9 +138,11 @@ disabled_plugins = [
 /// The first directory that has all of the CNI plugins.
 pub fn cni_folder() -> Result<PathBuf, Error> {
     let has_all = |dir: &PathBuf| CNI_PLUGINS.iter().all(|plugin| dir.join(plugin).exists());
-    CNI_FOLDERS.iter().map(PathBuf::from).find(has_all).ok_or_else(|| Error::Missing {
-        program: "the set of CNI plugins (bridge, host-local, loopback, portmap)",
-        hint: Package::Cni.hint(),
+    CNI_FOLDERS.iter().map(PathBuf::from).find(has_all).ok_or_else(|| {
+        Error::missing(
+            "the set of CNI plugins (bridge, host-local, loopback, portmap)",
+            Package::Cni.hint(),
+        )
     })
 }
 

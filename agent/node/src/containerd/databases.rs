@@ -23,7 +23,7 @@ pub(super) fn check(root: &Path) -> Result<(), Error> {
         let size = file.metadata().map_or(0, |found| found.len());
         let is_damaged = if size == 0 { is_needed } else { size < used_bytes(&file) };
         if is_damaged {
-            return Err(Error::Config(format!(
+            return Err(Error::config(format!(
                 "{} is missing or cut short: run `kijabi down` and start kijabi again; images are \
                  fetched anew and volumes stay",
                 file.display()

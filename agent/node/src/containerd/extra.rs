@@ -18,7 +18,7 @@ const CRI_RUNTIME: &str = "io.containerd.cri.v1.runtime";
 /// Reads the settings. The error names the file and the place in it.
 pub fn read(file: &Path) -> Result<Table, Error> {
     let text = kijabi_common::config_text::read(file).map_err(Error::file(file))?;
-    parse(&text).map_err(|error| Error::Config(format!("{}: {error}", file.display())))
+    parse(&text).map_err(|error| Error::config(format!("{}: {error}", file.display())))
 }
 
 fn parse(text: &str) -> Result<Table, String> {

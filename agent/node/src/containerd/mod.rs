@@ -94,10 +94,10 @@ pub enum Start {
 /// Makes sure that the agent's own containerd runs with the wanted configuration and answers.
 pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     if !rustix::process::geteuid().is_root() {
-        return Err(Error::Config("a node agent that runs containers must run as root".to_owned()));
+        return Err(Error::config("a node agent that runs containers must run as root".to_owned()));
     }
     if let Some((program, package)) = missing_programs().next() {
-        return Err(Error::Missing { program, hint: package.hint() });
+        return Err(Error::missing(program, package.hint()));
     }
     for folder in [&paths.containerd, &paths.cni_conf, &paths.certs, &paths.pods, &paths.logs] {
         std::fs::create_dir_all(folder).map_err(Error::file(folder))?;
@@ -149,7 +149,7 @@ fn place_state(paths: &Paths, version: &Version) -> Result<(), Error> {
 async fn start(paths: &Paths) -> Result<(), Error> {
     // A Unix socket's path has 107 bytes at most, and containerd makes "<socket>.ttrpc" too.
     if paths.socket.as_os_str().len() + ".ttrpc".len() > 107 {
-        return Err(Error::Config(format!(
+        return Err(Error::config(format!(
             "the data directory's path is too long for a socket: {}",
             paths.data.display()
         )));
@@ -173,7 +173,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
         .stdout(log)
         .stderr(errors);
     let mut child = with_huge_pages(|| command.spawn())
-        .map_err(|_| Error::Missing { program: "setsid", hint: Package::UtilLinux.hint() })?;
+        .map_err(|_| Error::missing("setsid", Package::UtilLinux.hint()))?;
     let pid = child.id().unwrap_or_default();
     let pid_file = paths.pid_file();
     std::fs::write(&pid_file, format!("{pid}\n")).map_err(Error::file(&pid_file))?;

@@ -25,7 +25,7 @@ pub fn read(file: &Path) -> Result<Registries, Error> {
 fn parse(text: &str, file: &Path) -> Result<Registries, Error> {
     let file = std::path::absolute(file).map_err(Error::file(file))?;
     Registries::parse(text, file.parent().unwrap_or(&file))
-        .map_err(|error| Error::Config(format!("{}: {error}", file.display())))
+        .map_err(|error| Error::config(format!("{}: {error}", file.display())))
 }
 
 /// The node's settings. While its file is broken, the last good version stays in effect: without it,

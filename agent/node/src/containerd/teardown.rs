@@ -170,7 +170,7 @@ pub(crate) fn unmount_below(folder: &Path) -> Result<(), Error> {
     }
     match mounts_below(folder).pop() {
         None => Ok(()),
-        Some(mount) => Err(Error::Config(format!(
+        Some(mount) => Err(Error::config(format!(
             "{} is still mounted, so nothing below {} was deleted",
             mount.display(),
             folder.display()

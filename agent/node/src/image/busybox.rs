@@ -10,7 +10,7 @@ use crate::packages::Package;
 /// Where the machine's busybox is.
 pub fn find() -> Result<PathBuf, Error> {
     crate::command::find("busybox")
-        .ok_or(Error::Missing { program: "busybox", hint: Package::Busybox.hint() })
+        .ok_or_else(|| Error::missing("busybox", Package::Busybox.hint()))
 }
 
 /// `bin/busybox` with the libraries that it needs, if it is not linked statically.

@@ -7,11 +7,11 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use crate::Error;
 use crate::command::version::Version;
 use crate::command::{command, require};
 use crate::packages::Package;
 use crate::runtime::cri::Cri;
+use crate::{Error, HostError};
 
 /// The first bytes of compressed archives, and the program that unpacks each.
 const COMPRESSIONS: [(&[u8], &str); 5] = [
@@ -61,9 +61,9 @@ pub async fn import_from(
     let (fed, unpacked, output) = tokio::join!(feed, unpacked, importer.wait_with_output());
     let output = output.map_err(Error::file("ctr"))?;
     crate::runtime::durable::sync_soon(socket);
-    let failed = |command: &str, said: &[u8]| Error::Command {
-        command: command.to_owned(),
-        reason: String::from_utf8_lossy(said).trim().to_owned(),
+    let failed = |command: &str, said: &[u8]| {
+        let reason = String::from_utf8_lossy(said).trim().to_owned();
+        Error::from(HostError::Command { command: command.to_owned(), reason })
     };
     match (fed, unpacked) {
         // A program that stops reading says why itself.
@@ -108,7 +108,7 @@ fn names(output: &str) -> Result<Vec<String>, Error> {
     let names: Vec<String> = names.map(str::to_owned).collect();
     if names.is_empty() {
         let text = "the archive names no image for this machine; save it by name, not by id";
-        return Err(Error::Config(text.to_owned()));
+        return Err(Error::config(text.to_owned()));
     }
     Ok(names)
 }

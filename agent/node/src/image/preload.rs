@@ -49,7 +49,7 @@ pub(crate) async fn preload(data: &Path, socket: &Path) {
 async fn import(socket: &Path, path: &Path, before: Option<Imported>) -> Result<Imported, Error> {
     let metadata = path.metadata().map_err(Error::file(path))?;
     if !metadata.is_file() {
-        return Err(Error::Config("not a regular file".to_owned()));
+        return Err(Error::config("not a regular file".to_owned()));
     }
     let version = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
     if let Some(before) = before.filter(|it| it.version == version) {
@@ -62,7 +62,7 @@ async fn import(socket: &Path, path: &Path, before: Option<Imported>) -> Result<
     }
     let archive = tokio::fs::File::open(path).await.map_err(Error::file(path))?;
     let images = tokio::time::timeout(PULL_MAX, import_from(socket, archive, None)).await;
-    let images = images.map_err(|_| Error::Config(format!("not done after {PULL_MAX:?}")))??;
+    let images = images.map_err(|_| Error::config(format!("not done after {PULL_MAX:?}")))??;
     tracing::info!(file = %path.display(), ?images, "imported");
     Ok(Imported { version, images })
 }

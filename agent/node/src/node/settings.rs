@@ -110,7 +110,7 @@ impl Settings {
             "{}".to_owned()
         };
         let mut settings = Self::parse(&text)
-            .map_err(|reason| Error::Config(format!("{}: {reason}", path.display())))?;
+            .map_err(|reason| Error::config(format!("{}: {reason}", path.display())))?;
         for field in settings.ignored.keys().filter(|it| *it != "apiVersion" && *it != "kind") {
             tracing::warn!(file = %path.display(), field, "ignoring an unsupported setting");
         }
