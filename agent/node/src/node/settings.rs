@@ -187,7 +187,7 @@ mod go_duration {
     use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub(super) fn serialize<S: Serializer>(value: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&crate::pod::backoff::go_duration(*value))
+        to.serialize_str(&kijabi_common::duration::format(*value))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {

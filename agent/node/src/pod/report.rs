@@ -23,9 +23,9 @@ use crate::limits::{
     TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES,
     TERMINATION_MESSAGES_BYTES,
 };
+use crate::log_file;
 use crate::pod_spec::{all_containers, app_containers, init_containers};
 use crate::runtime::{Observed, RunState};
-use crate::server::logs;
 use crate::time;
 
 impl Worker {
@@ -140,7 +140,7 @@ impl Worker {
                 let folder =
                     volumes.log_folder(&text(&meta.namespace), &text(&meta.name), &self.uid);
                 let log = folder.join(&it.name).join(format!("{}.log", it.attempt));
-                message = logs::tail_text(&log, TERMINATION_LOG_LINES, TERMINATION_LOG_BYTES);
+                message = log_file::tail_text(&log, TERMINATION_LOG_LINES, TERMINATION_LOG_BYTES);
             }
             if message.is_empty() {
                 message.clone_from(&it.message);

@@ -8,7 +8,6 @@
 mod auth;
 mod figures;
 mod introspection;
-pub mod logs;
 mod rotation;
 mod slots;
 mod streams;
@@ -36,10 +35,11 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::auth::Auth;
-use self::logs::LogOptions;
 pub(crate) use self::rotation::rotate_logs;
 use self::slots::{Connection, Slots};
 use crate::limits::{HANDSHAKE_MAX, HEADER_MAX};
+pub use crate::log_file as logs;
+use crate::log_file::LogOptions;
 use crate::pod::Shared;
 use crate::pod::ephemeral::ephemeral_containers;
 use crate::pod_spec::{app_containers, init_containers};

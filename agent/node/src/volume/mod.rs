@@ -280,7 +280,7 @@ impl Volumes {
 
 /// Whether any container of the pod refers to this volume.
 fn is_used(pod: &Pod, volume: &str) -> bool {
-    let ephemeral = crate::pod::ephemeral::ephemeral_containers(pod);
+    let ephemeral = crate::ephemeral::ephemeral_containers(pod);
     crate::pod_spec::all_containers(pod).chain(&ephemeral).any(|it| {
         let mut files =
             it.env.iter().flatten().filter_map(|it| it.value_from.as_ref()?.file_key_ref.as_ref());

@@ -15,7 +15,7 @@ pub fn ephemeral_containers(pod: &Pod) -> Vec<Wanted> {
 }
 
 /// The container whose processes an ephemeral one sees, if it names any.
-pub(super) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+pub(crate) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let found = all(pod).iter().find(|it| it.name == name)?;
     found.target_container_name.as_deref().filter(|target| !target.is_empty())
 }
