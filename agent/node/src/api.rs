@@ -4,13 +4,15 @@
 //! what a worker does with an object. A newcomer's trap: `None` means "does not exist", which an
 //! optional reference accepts; an error means "not known", which nobody may take for "no".
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestStatus};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Event, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+    ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+    ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -100,6 +102,10 @@ pub trait ObjectSource: Send + Sync + 'static {
     fn watch_config_map(&self, ns: &str, name: &str) -> ObjectChanges<ConfigMap>;
     /// A Secret and its changes.
     fn watch_secret(&self, ns: &str, name: &str) -> ObjectChanges<Secret>;
+    /// The labels of a Node; none if this source has no such object.
+    async fn node_labels(&self, _name: &str) -> Result<Option<BTreeMap<String, String>>, ApiError> {
+        Ok(None)
+    }
     /// The handler that a RuntimeClass names.
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>, ApiError>;
     /// A ResourceClaim, which must exist.
@@ -220,6 +226,11 @@ impl ObjectSource for Kube {
 
     async fn resource_claim(&self, ns: &str, name: &str) -> Result<ResourceClaim, ApiError> {
         Ok(Api::namespaced(self.client.clone(), ns).get(name).await?)
+    }
+
+    async fn node_labels(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, ApiError> {
+        let node = Api::<Node>::all(self.client.clone()).get_metadata_opt(name).await?;
+        Ok(node.map(|node| node.metadata.labels.unwrap_or_default()))
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<Option<String>, ApiError> {

@@ -8,7 +8,6 @@ from .session import Answer
 # The cases, the key of the answer, and what Kijabi shows there ("" for nothing), all with wildcards.
 KNOWN = [
     ("resources-out-of-memory", "event.OOMKilled", "Container main ran out of memory and was killed"),
-    ("admit-wrong-*", "*", "*"),
     ("nested-file", "*", "*"),
     ("volume-memory-exec", "main.log", "1\n"),
     ("volume-memory-exec", "main.state", "terminated Completed 0"),

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
@@ -20,9 +19,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::admit::{self, Amount, Refusal};
 use super::plan::has_ended;
+use super::reject::{check_placement, reject};
 use super::worker::{Update, Worker};
-use super::{Shared, resize, resources, status};
-use crate::api::{ApiError, PodChange};
+use super::{Shared, resize, resources};
+use crate::api::PodChange;
 use crate::cgroups::Limits;
 use crate::events::EventType;
 use crate::known::addons::is_addon;
@@ -33,8 +33,6 @@ use crate::static_pods::Manifests;
 
 /// Relists between two looks for folders of pods that are no more.
 const FOLDER_CHECK_RELISTS: u32 = 60;
-/// Longest wait before a rejection that the API did not take is sent again.
-const REJECT_RETRY_MAX: Duration = Duration::from_secs(10);
 
 struct Handle {
     updates: watch::Sender<Update>,
@@ -308,7 +306,11 @@ impl Dispatch {
     fn start(&mut self, uid: String, update: Update, admitted: bool) -> &mut Handle {
         let (updates, receiver) = watch::channel(update);
         let poke = Arc::new(Notify::new());
-        let work = keep_working(self.shared.clone(), uid.clone(), receiver, poke.clone());
+        let (shared, own_uid, poked) = (self.shared.clone(), uid.clone(), poke.clone());
+        let work = async move {
+            Box::pin(check_placement(&shared, receiver.clone())).await;
+            keep_working(shared, own_uid, receiver, poked).await;
+        };
         let task = kijabi_common::tasks::spawn_isolated("pod", self.shutdown.clone(), work);
         self.workers.remove(&uid);
         self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
@@ -350,23 +352,7 @@ impl Dispatch {
 
     fn refuse(&mut self, uid: String, pod: Pod, reason: &'static str, message: String) {
         let shared = self.shared.clone();
-        shared.events.pod(&pod, EventType::Warning, reason, message.clone());
-        let refused = async move {
-            let message = format!("Pod was rejected: {message}");
-            let status = status::rejected(&pod, reason, &message, crate::time::now());
-            let meta = &pod.metadata;
-            let (ns, name) =
-                (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
-            let patch = serde_json::json!({"metadata": {"uid": meta.uid}, "status": status});
-            let mut retries =
-                Backoff { min: Duration::from_millis(200), max: REJECT_RETRY_MAX }.retries();
-            while let Err(ApiError::Other(error) | ApiError::Conflict(error)) =
-                shared.source.patch_pod_status(&ns, &name, patch.clone()).await
-            {
-                tracing::warn!(error, ns, name, "cannot report a rejected pod yet");
-                tokio::time::sleep(retries.failed()).await;
-            }
-        };
+        let refused = async move { reject(&shared, &pod, reason, &message).await };
         let task =
             kijabi_common::tasks::spawn_isolated("refuse-pod", self.shutdown.clone(), refused);
         self.rejections.insert(uid, AbortOnDropHandle::new(task));

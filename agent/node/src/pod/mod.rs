@@ -22,6 +22,7 @@ mod image;
 mod logins;
 pub mod plan;
 mod probe;
+mod reject;
 mod report;
 mod resize;
 mod resources;

@@ -55,7 +55,7 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
     let host_network =
         view.pod.spec.as_ref().and_then(|spec| spec.host_network).unwrap_or_default();
     let ips: Vec<String> = match current_sandbox(view) {
-        Some(_) if host_network => vec![context.node_ip.to_string()],
+        _ if host_network => vec![context.node_ip.to_string()],
         Some(sandbox) => sandbox.ips.clone(),
         // A finished pod keeps showing the address it had.
         None => before.pod_ips.iter().flatten().map(|it| it.ip.clone()).collect(),

@@ -297,6 +297,8 @@ fn unready(status: &mut PodStatus) {
             "False".clone_into(&mut it.status);
             it.reason = Some(reason.to_owned());
             it.message = None;
+        } else if it.type_ == "Initialized" && it.status == "True" && phase == "Succeeded" {
+            it.reason = Some(reason.to_owned());
         }
     }
 }
