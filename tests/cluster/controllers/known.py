@@ -1,0 +1,56 @@
+"""Where Kijabi's controllers differ from the recorded ones on purpose. COMPATIBILITY.md has each reason."""
+
+import re
+from collections.abc import Iterator
+from fnmatch import fnmatch
+
+from .view import View
+
+# The scenarios and the key of the view, with wildcards; then a pattern in the recorded text, and what
+# Kijabi may show in its place.
+KNOWN = [
+    # As in Kubernetes 1.36.
+    ("job-suspended-*", "Job/app.status", "startTime=TIME ", ""),
+    # There the status is wrong, or stays as it was until something else changes.
+    ("job-backoff-delays", "Job/app.status", "^", "active=1 "),
+    ("job-index-waits-for-its-backoff", "Job/app.status", "^", "active=1 "),
+    (
+        "daemonset-tainted-later",
+        "DaemonSet/app.status",
+        "=2 desiredNumberScheduled=2 numberAvailable=1 numberMisscheduled=0 numberReady=1 (.*)=2",
+        r"=1 desiredNumberScheduled=1 numberMisscheduled=1 numberReady=0 \1=1",
+    ),
+    ("deployment-history-limit", "Deployment/app.Progressing", "app-v3", "app-v1"),
+    ("statefulset-revision-deleted", "StatefulSet/app.status", "Revision=app-v1", "Revision=app-v2"),
+    # A claim is kept for a pod that is wanted again.
+    ("statefulset-claims-scaled-back-in-time", "PersistentVolumeClaim/*", " of=Pod/app-1", ""),
+    ("statefulset-claims-policy-changed", "Event/app Normal SuccessfulUpdate", ".+", ""),
+    ("statefulset-deleted-in-the-foreground", "ControllerRevision/*", ".+", ""),
+    *[
+        (
+            name,
+            "Event/app Warning FailedCreate",
+            "^$",
+            'create pod app-0 in statefulset app failed error: pods "app-0" already exists',
+        )
+        for name in ("statefulset-name-taken", "statefulset-releases")
+    ],
+]
+
+
+def settled(key: str, text: str) -> str:
+    """A text without what depends on timing or on the version."""
+    # Which of these a rollout shows depends on the order in which two status writes arrive.
+    if key.endswith(".Progressing"):
+        text = re.sub(r'True (NewReplicaSetCreated|ReplicaSetUpdated) .*(".*").*', r"True towards \2", text)
+    # Later versions begin a StatefulSet's events with a capital.
+    return text.lower() if key.startswith("Event/") else text
+
+
+def differences(name: str, recorded: View, view: View) -> Iterator[tuple[str, str]]:
+    """What differs from the recording and is not known to, by key."""
+    for key in sorted(recorded | view):
+        ours, theirs = settled(key, view.get(key, "")), settled(key, recorded.get(key, ""))
+        known = (re.sub(*it[2:], theirs) for it in KNOWN if fnmatch(name, it[0]) and fnmatch(key, it[1]))
+        if ours != theirs and ours not in known:
+            yield key, f"{ours!r} instead of {theirs!r}"
