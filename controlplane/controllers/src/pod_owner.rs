@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::caches::{Inputs, Watched};
 use crate::expectations::Expectations;
 use crate::owner::controller_of;
+use crate::pods::is_over;
 use crate::worker::Error;
 use crate::{claims, owner};
 
@@ -24,6 +25,9 @@ use crate::{claims, owner};
 pub(crate) trait PodOwner: Watched + claims::Object {
     /// Changes of pods within this time are looked at together.
     const SETTLE: Duration = Duration::ZERO;
+
+    /// Whether pods that have ended are adopted, released and counted.
+    const CLAIMS_ENDED: bool = true;
 
     /// What selects its pods.
     fn selector(&self) -> Option<LabelSelector>;
@@ -116,6 +120,7 @@ pub(crate) async fn claim_pods<O: PodOwner>(
     let selects =
         |labels: &BTreeMap<String, String>| !selector.selects_all() && selector.matches(labels);
     let candidates = owned.into_iter().chain(orphans);
+    let candidates = candidates.filter(|pod| O::CLAIMS_ENDED || !is_over(pod)).collect::<Vec<_>>();
     claims::claim_by(client, owner, candidates, selects, worth_adopting, O::adoption).await
 }
 

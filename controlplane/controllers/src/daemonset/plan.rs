@@ -77,6 +77,8 @@ impl<'a> View<'a> {
             Spot { fit: placement.fit(node), node: name, pods }
         };
         let spots = nodes.iter().map(spot).collect();
+        // A pod that names no node is none of ours, though we may have adopted it.
+        by_node.remove("");
         let strays = by_node.into_values().flatten().filter(|pod| node_of(pod).is_empty());
         let strays = strays.collect();
         Self { set, hash, spots, strays, now }

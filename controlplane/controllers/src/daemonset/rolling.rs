@@ -95,8 +95,8 @@ fn add<'a>(
     for spot in spots {
         match pair(view, spot) {
             Some((_, None)) => {}
-            // On a node that takes no new pods, the old one stays.
-            Some((None, Some(_))) if spot.fit != Fit::Runs => {}
+            // On a node that takes no new pods, the old one goes without a successor.
+            Some((None, Some(old))) if spot.fit != Fit::Runs => steps.delete.push(old),
             Some((None, Some(old))) if view.is_available(&old) => candidates.push(&spot.node),
             Some((None, Some(_))) => steps.create.push(spot.node.clone()),
             Some((Some(new), Some(old))) if view.is_available(&new) => steps.delete.push(old),

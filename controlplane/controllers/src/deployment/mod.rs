@@ -28,12 +28,17 @@ use self::reconcile::Deployments;
 use crate::owner::controller_of;
 use crate::{Context, limits, template, worker};
 
+/// The longest name of a ReplicaSet.
+const NAME_MAX: usize = 253;
+
 /// The name of the set for the deployment's present template.
 fn set_name(deployment: &Deployment) -> String {
     let name = deployment.metadata.name.as_deref().unwrap_or_default();
     let collisions = deployment.status.as_ref().and_then(|status| status.collision_count);
     let hash = deployment.spec.as_ref().map(|spec| template::hash(&spec.template, collisions));
-    format!("{name}-{}", hash.unwrap_or_default())
+    let hash = hash.unwrap_or_default();
+    let name = name.get(..NAME_MAX - 1 - hash.len()).unwrap_or(name);
+    format!("{}-{hash}", name.trim_end_matches('.'))
 }
 
 /// Starts the controller.

@@ -21,6 +21,7 @@ use serde_json::json;
 use super::plan::{RolloutStep, plan};
 use super::revision::Annotations;
 use super::set::Set;
+use super::status;
 use crate::template::{HASH_LABEL, equal_ignoring_hash, hash};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 use crate::{claims, owner};
@@ -158,7 +159,17 @@ impl Deployments {
                 let message =
                     format!("Failed to create new replica set {name:?}: {}", message_of(&error));
                 let reason = "ReplicaSetCreateError";
-                self.events.note(latest, EventType::Warning, reason, "", message);
+                self.events.note(latest, EventType::Warning, reason, "", message.clone());
+                if status::progress_deadline(latest).is_some() {
+                    let mut noted = latest.status.clone().unwrap_or_default();
+                    let failed =
+                        status::condition(status::PROGRESSING, false, reason, message, now());
+                    status::set(&mut noted, failed);
+                    if latest.status.as_ref() != Some(&noted) {
+                        let api = self.api(&Key::of(&*latest).namespace).0;
+                        write_status(&api, latest, noted).await?;
+                    }
+                }
                 Err(error.into())
             }
         }

@@ -57,6 +57,8 @@ pub(crate) fn start<O: Replicated>(context: &Context) {
 }
 
 impl PodOwner for ReplicaSet {
+    const CLAIMS_ENDED: bool = false;
+
     fn selector(&self) -> Option<LabelSelector> {
         self.spec.as_ref().map(|spec| spec.selector.clone())
     }

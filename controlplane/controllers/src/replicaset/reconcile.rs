@@ -17,7 +17,6 @@ use super::plan::{self, Failure, ScaleStep};
 use crate::owner;
 use crate::pod_control::{PodControl, pod_of};
 use crate::pod_owner::claim_pods;
-use crate::pods::is_over;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
 /// The controller of ReplicaSets, or of a kind like them.
@@ -40,9 +39,7 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
         let replicas = plan::replicas_of(set).max(0) as usize;
         let pause = self.control.pause(&*owner, replicas);
         let is_caught_up = pause.is_none();
-        // A pod that is over is not worth adopting.
-        let worth = |pod: &Pod| !is_over(pod);
-        let owned = claim_pods(&self.control.client, &*owner, &self.pods, worth).await?;
+        let owned = claim_pods(&self.control.client, &*owner, &self.pods, |_| true).await?;
         let mut failure = None;
         let related = if owned.len() > replicas { self.related(set) } else { Vec::new() };
         if is_caught_up && let Some(step) = plan::plan(set, &owned, &related, now()) {

@@ -16,6 +16,8 @@ use super::Replicated;
 use crate::pod_owner::PodOwner;
 
 impl PodOwner for ReplicationController {
+    const CLAIMS_ENDED: bool = false;
+
     fn selector(&self) -> Option<LabelSelector> {
         let labels = self.spec.as_ref()?.selector.clone();
         Some(LabelSelector { match_labels: labels, match_expressions: None })

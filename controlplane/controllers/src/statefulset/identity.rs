@@ -49,12 +49,13 @@ pub(crate) fn revision_of(pod: &Pod) -> &str {
     labels.and_then(|labels| labels.get(POD_LABEL)).map(String::as_str).unwrap_or_default()
 }
 
-/// The merge patch that gives a pod back the label with its name, if it lost it.
+/// The merge patch that gives a pod back the labels with its name and number, if it lost the first.
 pub(crate) fn lost_label(pod: &Pod) -> Option<Value> {
     let labels = pod.metadata.labels.as_ref();
     let has = labels.and_then(|labels| labels.get(NAME_LABEL));
-    (has != pod.metadata.name.as_ref())
-        .then(|| json!({"metadata": {"labels": {NAME_LABEL: pod.metadata.name}}}))
+    let name = pod.metadata.name.as_ref();
+    let index = name.and_then(|name| name.rsplit('-').next());
+    (has != name).then(|| json!({"metadata": {"labels": {NAME_LABEL: name, INDEX_LABEL: index}}}))
 }
 
 #[cfg(test)]

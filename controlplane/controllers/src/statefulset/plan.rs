@@ -39,6 +39,8 @@ pub(crate) struct Steps {
     pub(crate) delete: Vec<Arc<Pod>>,
     /// Pods that lost the label with their name.
     pub(crate) label: Vec<Arc<Pod>>,
+    /// Whether it is the turn of the pods beyond the set's size.
+    pub(crate) shrinks: bool,
 }
 
 /// Whether a pass goes on to what comes next.
@@ -99,6 +101,19 @@ impl<'a> View<'a> {
     }
 
     /// Whether the new pod of this number gets the present template, or still the one before.
+    fn starts_updated(&self, ordinal: i32) -> bool {
+        let strategy = self.spec.update_strategy.as_ref();
+        if strategy.is_some_and(|it| it.rolling_update.is_none()) && self.rolling().is_some() {
+            // Without a partition, the pods that the update has not reached yet stand for one.
+            let is_old = |pod: &&Arc<Pod>| !is_going(pod) && revision_of(pod) == self.current;
+            let before = usize::try_from(ordinal - self.ordinals().start).unwrap_or(0);
+            return self.current == self.update
+                || self.pods.values().filter(is_old).count() <= before;
+        }
+        self.is_updated_at(ordinal)
+    }
+
+    /// Whether the partition leaves the pod of this number to the present template.
     fn is_updated_at(&self, ordinal: i32) -> bool {
         let partition = self.rolling().map_or(0, |rolling| rolling.partition.unwrap_or(0));
         ordinal >= self.ordinals().start.saturating_add(partition)
@@ -112,10 +127,8 @@ fn is_going(pod: &Pod) -> bool {
 /// The steps to take now.
 pub(crate) fn plan(view: &View<'_>) -> Steps {
     let mut steps = Steps::default();
-    if !is_going_set(view.set)
-        && fill(view, &mut steps) == Next::GoOn
-        && shrink(view, &mut steps) == Next::GoOn
-    {
+    steps.shrinks = !is_going_set(view.set) && fill(view, &mut steps) == Next::GoOn;
+    if steps.shrinks && shrink(view, &mut steps) == Next::GoOn {
         update(view, &mut steps);
     }
     steps.delete.truncate(limits::BURST_REPLICAS);
@@ -131,7 +144,7 @@ fn fill(view: &View<'_>, steps: &mut Steps) -> Next {
     let in_order = view.is_in_order();
     for ordinal in view.ordinals() {
         let Some(pod) = view.pods.get(&ordinal) else {
-            steps.create.push((ordinal, view.is_updated_at(ordinal)));
+            steps.create.push((ordinal, view.starts_updated(ordinal)));
             if in_order || steps.create.len() == limits::BURST_REPLICAS {
                 return Next::Wait;
             }
@@ -178,10 +191,29 @@ fn shrink(view: &View<'_>, steps: &mut Steps) -> Next {
 /// Replaces pods of another template, the highest numbers first.
 fn update(view: &View<'_>, steps: &mut Steps) {
     let Some(rolling) = view.rolling() else { return };
-    // Rounded down, but one at least: nothing would ever be replaced.
-    let max_unavailable = rolling.max_unavailable.as_ref();
-    let max_unavailable =
-        max_unavailable.map_or(1, |value| portion(value, view.replicas(), false)).max(1);
+    match &rolling.max_unavailable {
+        // Rounded down, but one at least: nothing would ever be replaced.
+        Some(most) => update_several(view, portion(most, view.replicas(), false).max(1), steps),
+        None => update_next(view, steps),
+    }
+}
+
+/// Replaces the highest pod of another template once all above it serve, whatever is below it.
+fn update_next(view: &View<'_>, steps: &mut Steps) {
+    for ordinal in view.ordinals().rev().take_while(|ordinal| view.is_updated_at(*ordinal)) {
+        let Some(pod) = view.pods.get(&ordinal) else { return };
+        let is_due = revision_of(pod) != view.update;
+        if is_due && !is_going(pod) && !is_over(pod) {
+            steps.delete.push(pod.clone());
+        }
+        if is_due || !view.is_healthy(pod) {
+            return;
+        }
+    }
+}
+
+/// Replaces pods while fewer than `max_unavailable` of the whole set are missing.
+fn update_several(view: &View<'_>, max_unavailable: i32, steps: &mut Steps) {
     let wanted = || view.pods.range(view.ordinals());
     let healthy = wanted().filter(|(_, pod)| view.is_healthy(pod)).count();
     let mut unavailable = view.replicas() - i32::try_from(healthy).unwrap_or(i32::MAX);

@@ -173,9 +173,14 @@ fn a_rollout_is_over_when_all_are_new_and_ready() {
 #[test]
 fn ready_pods_within_min_ready_seconds_are_not_all_replaced_at_once() {
     for (seconds, expected) in [(600, ""), (60, "-2")] {
-        let set = set(
-            json!({"replicas": 3, "podManagementPolicy": "Parallel", "minReadySeconds": seconds}),
-        );
-        assert_eq!(planned(&set, &[0, 1, 2].map(|at| pod(&set, at, "old", "Ready"))), expected);
+        let spec =
+            json!({"replicas": 3, "podManagementPolicy": "Parallel", "minReadySeconds": seconds});
+        let mut bounded = spec.clone();
+        bounded["updateStrategy"] = json!({"rollingUpdate": {"maxUnavailable": 1}});
+        // Without `maxUnavailable` the highest pod goes whatever the others do.
+        for (set, expected) in [(set(bounded), expected), (set(spec), "-2")] {
+            let pods = [0, 1, 2].map(|at| pod(&set, at, "old", "Ready"));
+            assert_eq!(planned(&set, &pods), expected);
+        }
     }
 }

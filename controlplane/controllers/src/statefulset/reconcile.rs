@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use kijabi_client::events::EventType;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -40,7 +41,7 @@ impl Reconcile for StatefulSets {
             return Ok(None);
         };
         if set.metadata.deletion_timestamp.is_some() {
-            return Ok(None);
+            return self.count_remaining(&set).await;
         }
         let client = &self.control.client;
         let history = match history::update(client, &*set, &self.revisions).await? {
@@ -104,6 +105,9 @@ impl StatefulSets {
             let api: Api<Pod> = Api::namespaced(self.control.client.clone(), &namespace);
             let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
             ignore_not_found(patched)?;
+            let owner = set.metadata.name.as_deref().unwrap_or_default();
+            let message = format!("Update Pod {name} in StatefulSet {owner} successful");
+            self.control.events.note(set, EventType::Normal, "SuccessfulUpdate", "", message);
         }
         self.storage.prepare(view, &steps).await?;
         let pod = |number: usize| {
@@ -115,6 +119,17 @@ impl StatefulSets {
         let made = self.control.create(set, steps.create.len(), pod).await;
         let deleted = self.control.delete(set, steps.delete.clone()).await;
         made.and(deleted).map_err(Error::NotYet)
+    }
+
+    /// A set that is being deleted still says how many pods it has.
+    async fn count_remaining(&self, set: &StatefulSet) -> Result<Option<Duration>, Error> {
+        let before = set.status.clone().unwrap_or_default();
+        if let (Some(current), Some(update)) = (&before.current_revision, &before.update_revision) {
+            let pods = claim_pods(&self.control.client, set, &self.pods, |_| false).await?;
+            let view = View::new(set, (current, update), &pods, now());
+            self.write_status(set, status(&view, true)).await?;
+        }
+        Ok(None)
     }
 
     /// Revisions that pods have, or that a rollout comes from, do not count.

@@ -32,9 +32,11 @@ impl Storage {
             return Ok(());
         }
         for (ordinal, pod) in &view.pods {
-            self.keep_owners(view, *ordinal, pod).await?;
-            // Somebody may have deleted a claim that the pod still waits for.
             let is_wanted = view.ordinals().contains(ordinal);
+            if is_wanted || steps.shrinks {
+                self.keep_owners(view, *ordinal, pod).await?;
+            }
+            // Somebody may have deleted a claim that the pod still waits for.
             if is_wanted && phase_of(pod) == "Pending" && pod.metadata.deletion_timestamp.is_none()
             {
                 self.make(view, *ordinal, pod).await?;
