@@ -64,7 +64,7 @@ impl Logs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::logs::tail_text;
+    use crate::log_file::tail_text;
 
     #[test]
     fn a_log_is_bounded_and_outlives_one_restart() {

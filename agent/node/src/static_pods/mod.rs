@@ -142,6 +142,7 @@ fn bind(mut pod: Pod, node: &str) -> Pod {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod_state::is_static;
 
     const WEB: &str = "{kind: Pod, metadata: {name: web}, spec: {containers: [
         {name: c, image: one, resources: {limits: {cpu: 0.5}}}]}}";
