@@ -191,10 +191,7 @@ impl Isolation {
                 }
             }
             let pause = PAUSE.max((clock::now() - began) * SHARE);
-            let woken = async {
-                self.wake.notified().await;
-                tokio::time::sleep_until(began + pause).await;
-            };
+            let woken = self.next_turn(began, pause, asked);
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}
                 () = woken => {}
@@ -203,6 +200,16 @@ impl Isolation {
                     rules = None;
                 }
             }
+        }
+    }
+
+    /// Waits for a change and for the end of the pause. A pod that starts cuts the pause short, or
+    /// one namespace's large policies would keep the pods of all others waiting.
+    async fn next_turn(&self, began: Instant, pause: Duration, asked: u64) {
+        self.wake.notified().await;
+        tokio::time::sleep_until(began + PAUSE).await;
+        while clock::now() < began + pause && self.asked.load(Ordering::SeqCst) == asked {
+            tokio::time::sleep_until((clock::now() + PAUSE).min(began + pause)).await;
         }
     }
 
