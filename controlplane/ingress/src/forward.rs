@@ -214,8 +214,14 @@ impl Forwarder {
             parts.headers.append(LOOP, NAME);
         }
         let connect_timeout = settings.connect_timeout.unwrap_or(CONNECT_MAX);
-        let call =
-            Call { service: &target.service, endpoints: &endpoints, protocol, connect_timeout };
+        let send_timeout = settings.send_timeout.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
+        let call = Call {
+            service: &target.service,
+            endpoints: &endpoints,
+            protocol,
+            connect_timeout,
+            send_timeout,
+        };
         let (body, progress) = body::upload(body, settings.body_bytes_max);
         let request = Request::from_parts(parts, body);
         let mut response = self.ask(&call, request, &progress, settings).await?;

@@ -29,6 +29,9 @@ use crate::limits::{IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
 type Pool = Client<HttpsConnector<HttpConnector<Resolver>>, Body>;
+/// Whether a pool speaks HTTP/2, its connect timeout, which is a bounded number of seconds, and the
+/// seconds for which a backend may refuse to read.
+type PoolKey = (bool, Duration, u64);
 
 /// How a backend is spoken to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,13 +46,13 @@ pub(crate) struct Call<'a> {
     pub(crate) endpoints: &'a Endpoints,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
+    pub(crate) send_timeout: Duration,
 }
 
 #[derive(Debug)]
 pub(crate) struct Upstream {
     resolver: Resolver,
-    /// By whether they speak HTTP/2 and by connect timeout, which is a bounded number of seconds.
-    pools: Mutex<BTreeMap<(bool, Duration), Arc<Pool>>>,
+    pools: Mutex<BTreeMap<PoolKey, Arc<Pool>>>,
 }
 
 impl Upstream {
@@ -57,10 +60,15 @@ impl Upstream {
         Self { resolver: Resolver(backends), pools: Mutex::default() }
     }
 
-    fn pool(&self, is_http2: bool, connect_timeout: Duration) -> Arc<Pool> {
+    fn pool(&self, call: &Call<'_>) -> Arc<Pool> {
+        let (is_http2, connect_timeout) = (call.protocol.is_http2, call.connect_timeout);
+        // A connection that waits to write does not notice that its request has timed out, and would
+        // hold the client's, too. So the kernel ends it a little later; rounded, to have few pools.
+        let stalled = (call.send_timeout.max(connect_timeout).as_secs() + 1).next_power_of_two();
         let mut pools = self.pools.lock();
-        let pool = pools.entry((is_http2, connect_timeout)).or_insert_with(|| {
-            let tcp = kijabi_net::http::tcp_with(self.resolver.clone(), Some(connect_timeout));
+        let pool = pools.entry((is_http2, connect_timeout, stalled)).or_insert_with(|| {
+            let mut tcp = kijabi_net::http::tcp_with(self.resolver.clone(), Some(connect_timeout));
+            tcp.set_tcp_user_timeout(Some(Duration::from_secs(stalled)));
             // Backends are not authenticated, as by default in ingress-nginx.
             let protocols = if is_http2 { tls::HTTP2 } else { tls::HTTP1 };
             let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
@@ -80,7 +88,7 @@ impl Upstream {
         call: &Call<'_>,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Failure> {
-        let pool = self.pool(call.protocol.is_http2, call.connect_timeout);
+        let pool = self.pool(call);
         let (parts, first) = request.into_parts();
         // Only a request without a body can be made anew.
         let tries = if first.is_end_stream() { usize::MAX } else { 1 };

@@ -1,0 +1,137 @@
+"""The built-in ingress in front of HTTPS and gRPC servers and slow ones, in a network namespace of its own."""
+
+import http.client
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+import pytest
+
+from harness import eventually, lab
+from harness.network import endpoint_slice, expose
+from harness.private_node import empty_machine
+from harness.servers import Servers
+
+NGINX = "nginx.ingress.kubernetes.io/"
+# Endpoints may not be at loopback addresses. Nothing answers at the second.
+BACKEND, SILENT = "192.0.2.1", "192.0.2.2"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with empty_machine():
+        lab.run("sh", "-ec", f"""
+            ip link add here type veth peer name there; ip link set there up; ip link set here up
+            ip address add {BACKEND}/24 dev here; ip neighbour add {SILENT} lladdr 02:00:00:00:00:01 dev here
+        """)  # fmt: skip
+        with lab.hollow_cluster(1) as api:
+            api.ingressclasses.wait("kijabi")
+            yield api
+
+
+@pytest.fixture
+def servers():
+    with Servers() as servers:
+        yield servers
+
+
+def route(api, name, port, annotations, address=BACKEND, **spec):
+    """Leads the host NAME.example to this port."""
+    expose(api, name, selector=None)
+    api.endpointslices.create(endpoint_slice(name, name, [address], port=port))
+    backend = {"service": {"name": name, "port": {"number": 80}}}
+    paths = [{"path": "/", "pathType": "Prefix", "backend": backend}]
+    spec["rules"] = [{"host": f"{name}.example", "http": {"paths": paths}}]
+    annotations = {NGINX + key: value for key, value in annotations.items()}
+    api.ingresses.create({"metadata": {"name": name, "annotations": annotations}, "spec": spec})
+
+
+def ask(name, body=None):
+    connection = http.client.HTTPConnection("127.0.0.1", timeout=30)
+    try:
+        connection.request("POST" if body else "GET", "/a", body, {"Host": f"{name}.example"})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+    finally:
+        connection.close()
+
+
+def expect(name, status, text, body=None):
+    def check():
+        answer = ask(name, body)
+        assert answer[0] == status and text in answer[1], answer
+        return True
+
+    eventually(check, timeout=60)
+
+
+def test_https_backend(cluster, servers):
+    port = servers.https(lambda request, body: f"{request.headers['Host']} {body}".encode(), BACKEND)
+    route(cluster, "tls", port, {"backend-protocol": "HTTPS"})
+    route(cluster, "plain", port, {})
+    expect("tls", 200, "tls.example [1]", "[1]")
+    expect("plain", 502, "backend-protocol HTTP)")
+
+
+@pytest.mark.parametrize("protocol", ["GRPC", "GRPCS"])
+def test_grpc_backend(cluster, servers, protocol):
+    def echo(requests, context):
+        context.set_trailing_metadata([("said", "all")])
+        for request in requests:
+            if request == b"fail":
+                context.abort(grpc.StatusCode.NOT_FOUND, "no such thing")
+            yield request.upper()
+
+    name, methods = protocol.lower(), {"Echo": grpc.stream_stream_rpc_method_handler(echo)}
+    cert, key = (Path(it).read_bytes() for it in servers.certificate(f"{name}.example"))
+    server = grpc.server(ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("test.Test", methods)])
+    if protocol == "GRPCS":
+        port = server.add_secure_port(f"{BACKEND}:0", grpc.ssl_server_credentials([(key, cert)]))
+    else:
+        port = server.add_insecure_port(f"{BACKEND}:0")
+    server.start()
+    servers.callback(server.stop, 0)
+    pair = {"tls.crt": cert.decode(), "tls.key": key.decode()}
+    cluster.secrets.create({"metadata": {"name": name}, "stringData": pair})
+    tls = [{"hosts": [f"{name}.example"], "secretName": name}]
+    route(cluster, name, port, {"backend-protocol": protocol}, tls=tls)
+
+    def converse(*requests):
+        """Sends each request only after the answer to the one before."""
+        trusted, answered = grpc.ssl_channel_credentials(Path(servers.ca).read_bytes()), threading.Semaphore()
+        options = [("grpc.default_authority", f"{name}.example"), ("grpc.enable_http_proxy", 0)]
+        with grpc.secure_channel("127.0.0.1:443", trusted, options) as channel:
+            in_turn = (it for it in requests if answered.acquire(timeout=30))
+            call, answers = channel.stream_stream("/test.Test/Echo")(in_turn, timeout=30), []
+            try:
+                for answer in call:
+                    answers.append(answer)
+                    answered.release()
+            except grpc.RpcError:
+                return answers, call.code(), call.details()
+            return answers, call.code(), dict(call.trailing_metadata())["said"]
+
+    large = b"x" * 1_000_000
+    eventually(lambda: converse(b"a") == ([b"A"], grpc.StatusCode.OK, "all"), timeout=60)
+    assert converse(large, b"b") == ([large.upper(), b"B"], grpc.StatusCode.OK, "all")
+    assert converse(b"a", b"fail") == ([b"A"], grpc.StatusCode.NOT_FOUND, "no such thing")
+    assert converse(b"fail") == ([], grpc.StatusCode.NOT_FOUND, "no such thing")
+
+
+def test_timeouts(cluster, servers):
+    # The kernel accepts connections for it, and nobody reads them.
+    deaf = servers.enter_context(socket.create_server((BACKEND, 0))).getsockname()[1]
+    route(cluster, "connect", 80, {"proxy-connect-timeout": "1"}, SILENT)
+    route(cluster, "read", deaf, {"proxy-read-timeout": "1"})
+    route(cluster, "send", deaf, {"proxy-send-timeout": "1", "proxy-connect-timeout": "1"})
+    expect("connect", 504, "1 s")
+    expect("read", 504, "1 s")
+    # The client is let go, although the backend never reads what was sent.
+    with socket.create_connection(("127.0.0.1", 80), 30) as client:
+        client.sendall(b"POST / HTTP/1.1\r\nHost: send.example\r\nContent-Length: 1000000000\r\n\r\n")
+        with pytest.raises(ConnectionError):
+            for _ in range(1000):
+                client.sendall(bytes(1_000_000))
+        assert client.recv(12) == b"HTTP/1.1 504"
