@@ -16,7 +16,7 @@ use kijabi_client::well_known::{INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
 use kube::api::{Patch, PatchParams};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::services::Directory;
 use crate::{Backend, ReservedPorts, cidr};
@@ -70,6 +70,21 @@ impl kube::Resource for SeenNode {
     }
 }
 
+/// Keeps `count` at the number of Nodes with `label` that take the cluster's own pods, until dropped.
+pub async fn count_open(directory: Directory, label: &'static str, count: watch::Sender<usize>) {
+    let changed = Arc::new(Notify::new());
+    let waking = changed.clone();
+    directory.on_node_change(move || waking.notify_one());
+    directory.nodes.wait_synced().await;
+    loop {
+        let now = directory.nodes.all().iter().filter(|it| it.is_open(label)).count();
+        count.send_if_modified(|before| std::mem::replace(before, now) != now);
+        changed.notified().await;
+        // Nodes come in crowds, and the scheduler has to see them, too.
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
 impl SeenNode {
     pub(crate) fn pod_range(&self) -> Option<Ipv4Net> {
         cidr::parse(self.spec.pod_cidr.as_ref()?).ok()
@@ -86,6 +101,14 @@ impl SeenNode {
 
     pub(crate) fn has_taint(&self, key: &str) -> bool {
         self.spec.taints.iter().flatten().any(|it| it.key == key)
+    }
+
+    /// Whether it has this label, and no taint but that of the control plane.
+    fn is_open(&self, label: &str) -> bool {
+        let mut taints = self.spec.taints.iter().flatten();
+        self.metadata.labels.as_ref().is_some_and(|it| it.contains_key(label))
+            && self.spec.unschedulable != Some(true)
+            && taints.all(|it| it.key == "node-role.kubernetes.io/control-plane")
     }
 
     /// `None` for an agent of an earlier release. A backend of a later release uses the tunnel.

@@ -12,7 +12,7 @@ use kijabi_network::bridge::{self, Bridge};
 use kijabi_network::dns::Sockets;
 use kijabi_network::firewall::Firewall;
 use kijabi_network::host_ports::HostPorts;
-use kijabi_network::nodes::Annotations;
+use kijabi_network::nodes::{Annotations, count_open};
 use kijabi_network::proxy::{DnsServer, Proxy};
 use kijabi_network::routes::Routes;
 use kijabi_network::services::Directory;
@@ -85,8 +85,11 @@ impl Network<'_> {
         };
         let (node, control) = (shared.clone(), proxy.control.clone());
         self.spawn("addon-pods", async move {
-            components::report(reporter(&node), control, dns.is_some()).await;
+            components::report(reporter(&node), control, dns).await;
         });
+        let ((count, open_nodes), node) = (watch::channel(0), shared.clone());
+        self.spawn("open-nodes", count_open(directory.clone(), components::AGENT_LABEL, count));
+        self.spawn("addon-spread", async move { components::spread(reporter(&node), open_nodes).await });
         directory.follow(&config.client, shutdown);
         Ok(proxy)
     }

@@ -2,7 +2,7 @@
 //!
 //! Owns: the sockets, and who gets which part of an answer. No pod has to run for names to work, and
 //! other nodes answer while this agent does not (`proxy/dns.rs`). The proxy leads here only while the
-//! service has no endpoints, so a DNS server deployed behind it takes over. Nothing here may wait for a
+//! service has no other endpoints, so a DNS server deployed behind it takes over. Nothing here may wait for a
 //! single client: what is not known at once is answered by a task of its own, and there is a bound for
 //! those.
 //!
@@ -46,6 +46,10 @@ use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;
 
+/// The container of the pods in `kube-system` that show this server.
+pub const POD_CONTAINER: &str = "coredns";
+/// Their image, which is never pulled.
+pub const POD_IMAGE: &str = "kijabi:built-in";
 /// Largest question that is read.
 const QUESTION_BYTES: usize = 4_096;
 /// Largest answer over TCP.

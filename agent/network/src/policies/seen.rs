@@ -13,6 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::pods::is_terminal;
 use serde::Deserialize;
 
+use crate::dns::{POD_CONTAINER, POD_IMAGE};
+
 /// What is read of a pod.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SeenPod {
@@ -35,6 +37,10 @@ struct Spec {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Container {
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    image: String,
     #[serde(default)]
     ports: Vec<Port>,
 }
@@ -103,7 +109,7 @@ impl SeenPod {
     pub(super) fn member(&self, node: &str) -> Option<Member> {
         let is_over = is_terminal(self.status.phase.as_deref());
         let address = self.status.pod_ip.as_deref().and_then(|it| it.parse().ok());
-        address.filter(|_| !is_over && !self.spec.host_network)?;
+        address.filter(|_| !is_over && !self.spec.host_network && !self.is_built_in_dns())?;
         let ports = self.spec.containers.iter().flat_map(|container| &container.ports);
         let ports = ports.filter_map(|port| {
             let protocol = protocol(port.protocol.as_deref())?;
@@ -116,6 +122,12 @@ impl SeenPod {
             ports: ports.collect(),
             is_here: self.spec.node_name.as_deref() == Some(node),
         })
+    }
+
+    /// Such a pod shows an address of its node, from which others' masqueraded connections come, too.
+    fn is_built_in_dns(&self) -> bool {
+        self.metadata.namespace.as_deref() == Some("kube-system")
+            && matches!(&self.spec.containers[..], [it] if it.name == POD_CONTAINER && it.image == POD_IMAGE)
     }
 }
 

@@ -8,6 +8,9 @@
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
+use ipnet::Ipv4Net;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
 use crate::dns::{HEARTBEAT_EVERY, STANDBY_PORT};
 
 /// Heartbeats that may be missing before the standbys take over.
@@ -23,7 +26,7 @@ pub struct DnsServer {
     /// Where queries are sent. `None` is the address of the interface they arrive at, which some CNI
     /// plugins leave without one.
     pub address: Option<Ipv4Addr>,
-    /// Where it takes other nodes' queries.
+    /// Where it takes other nodes' queries. The node's `coredns` pods show this address.
     pub standby: Option<Ipv4Addr>,
 }
 
@@ -42,7 +45,10 @@ impl DnsServer {
         let key = format!("ip daddr & 0.0.0.0 | {service}");
         let (mut for_others, mut is_not_for_others) = (String::new(), String::new());
         if let Some(standby) = self.standby {
-            for_others = format!("ip daddr {standby} {} {forward}\n", to(STANDBY_PORT));
+            for_others = format!(
+                "ip daddr {standby} {} {forward}\nip daddr {standby} {query} {forward}\n",
+                to(STANDBY_PORT)
+            );
             is_not_for_others = format!("ct original ip daddr != {standby} ");
         }
         // The server answers at those addresses only. A query that finds its port closed ends the wait
@@ -76,6 +82,19 @@ impl DnsServer {
              }}\n"
         );
     }
+}
+
+/// A slice of `kube-dns` without the endpoints that are agents, since each node asks its own. They
+/// have the first address of a node's range, and all ranges are as large as `own`.
+pub(super) fn without_agents(slice: &EndpointSlice, own: Ipv4Net) -> EndpointSlice {
+    let is_first = |text: &String| {
+        text.parse::<Ipv4Addr>().is_ok_and(|it| (it & own.hostmask()).is_unspecified())
+    };
+    let mut slice = slice.clone();
+    if let Some(endpoints) = &mut slice.endpoints {
+        endpoints.retain(|it| !it.addresses.first().is_some_and(is_first));
+    }
+    slice
 }
 
 /// The transaction by which an agent that stops hands over to the standbys.

@@ -230,7 +230,10 @@ impl Proxy {
                 continue;
             }
             let service = self.directory.services.get(&key);
-            let slices = self.directory.slices_of(&key);
+            let mut slices = self.directory.slices_of(&key);
+            if let Some(own) = self.own.filter(|_| self.dns.is_some() && is_kube_dns(&key)) {
+                slices = slices.iter().map(|it| Arc::new(dns::without_agents(it, own))).collect();
+            }
             let service = state.budget.admit(&key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
             let rules = service.map(|it| plan::rules(&it, slices, &state.around));
@@ -275,6 +278,10 @@ fn zone_and_draining(node: Option<&SeenNode>) -> (Option<String>, bool) {
     let is_draining = node.metadata.deletion_timestamp.is_some()
         || node.has_taint("ToBeDeletedByClusterAutoscaler");
     (zone.cloned(), is_draining)
+}
+
+fn is_kube_dns(key: &Key) -> bool {
+    *key == Key::new("kube-system", "kube-dns")
 }
 
 /// Stands for the reserved ports in the table. No Service is without a namespace.

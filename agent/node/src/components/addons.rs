@@ -4,17 +4,18 @@
 //! server through the proxy's rules. A new `kube-proxy` pod has the proxy write all of its rules anew,
 //! which is what that pod is restarted for.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kijabi_network::proxy::Control;
+use kijabi_network::proxy::{Control, DnsServer};
 use kube::ResourceExt as _;
 use serde_json::json;
+use tokio::sync::watch;
 
-use super::{PROXY, Run, status};
+use super::{DNS, PROXY, Run, status};
 use crate::api::{ApiError, ObjectSource};
 use crate::known::addons::{Addons, NAMESPACE};
 use crate::pod_spec::app_containers;
@@ -30,8 +31,8 @@ pub(crate) struct Reporter<'a> {
     pub(crate) ip: IpAddr,
 }
 
-/// Keeps the add-on pods' status up to date until dropped. `has_dns` says whether the DNS server runs.
-pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, has_dns: bool) {
+/// Keeps the add-on pods' status up to date until dropped. `dns` is the DNS server, if it runs.
+pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, dns: Option<DnsServer>) {
     let agent_started = time::time(time::now());
     let (mut pods, mut synced) = (node.addons.0.subscribe(), proxy.is_synced.subscribe());
     let mut resynced_for = None;
@@ -45,8 +46,9 @@ pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, has_dns: boo
                 resynced_for = pod.uid();
                 proxy.resync.notify_one();
             }
-            let is_ready = is_synced && (is_proxy || has_dns);
-            if let Err(ApiError::Other(error)) = sync(&node, &pod, is_ready, &agent_started).await {
+            let is_ready = is_synced && (is_proxy || dns.is_some());
+            let address = dns.and_then(|it| it.standby).filter(|_| !is_proxy);
+            if let Err(ApiError::Other(error)) = sync(&node, &pod, is_ready, address, &agent_started).await {
                 tracing::warn!(error, pod = pod.name_any(), "cannot update an add-on's pod");
                 has_failed = true;
             }
@@ -59,10 +61,39 @@ pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, has_dns: boo
     }
 }
 
+/// Deletes a second `coredns` pod of this node, so that the scheduler moves it: the first node of a
+/// cluster gets both. It happens once for each number of `nodes`, in case the pod comes back.
+pub(crate) async fn spread(node: Reporter<'_>, mut nodes: watch::Receiver<usize>) {
+    let (mut pods, mut tried) = (node.addons.0.subscribe(), 1);
+    let is_running_dns = |pod: &Arc<Pod>| {
+        container(pod).is_some_and(|it| it.name == DNS) && pod.metadata.deletion_timestamp.is_none()
+    };
+    loop {
+        let count = *nodes.borrow_and_update();
+        tried = tried.min(count).max(1);
+        let second =
+            pods.borrow_and_update().values().filter(|it| is_running_dns(it)).nth(1).cloned();
+        if let Some(pod) = second.filter(|_| count > tried) {
+            tried = count;
+            let (name, uid) = (pod.name_any(), pod.uid().unwrap_or_default());
+            if let Err(ApiError::Other(error)) =
+                node.source.delete_pod(NAMESPACE, &name, &uid).await
+            {
+                tracing::warn!(error, pod = name, "cannot move an add-on's pod to another node");
+            }
+        }
+        tokio::select! {
+            _ = pods.changed() => {}
+            Ok(()) = nodes.changed() => {}
+        }
+    }
+}
+
 async fn sync(
     node: &Reporter<'_>,
     pod: &Pod,
     is_ready: bool,
+    address: Option<Ipv4Addr>,
     agent_started: &Time,
 ) -> Result<(), ApiError> {
     let (name, uid) = (pod.name_any(), pod.uid().unwrap_or_default());
@@ -74,6 +105,10 @@ async fn sync(
     // With the version, a pod that has changed meanwhile is looked at again instead.
     let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
     let mut status = json!(status(pod, &run, node.ip, &now));
+    if let Some(ip) = address.filter(|_| status.get("podIP").is_none()) {
+        status["podIP"] = json!(ip);
+        status["podIPs"] = json!([{"ip": ip}]);
+    }
     // Lists merge by their key, so an address that the node had before must be named.
     let before = pod.status.as_ref().and_then(|it| it.host_ip.as_ref());
     if let Some(gone) = before.filter(|before| status["hostIP"] != **before) {
@@ -116,7 +151,7 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
 
     use super::*;
-    use crate::known::addons::{ADDON_IMAGE, DNS, is_addon};
+    use crate::known::addons::{ADDON_IMAGE, is_addon};
 
     fn pod(namespace: &str, container: &str, image: &str) -> Pod {
         serde_json::from_value(json!({

@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-pub(crate) use self::addons::{Reporter, report};
+pub(crate) use self::addons::{Reporter, report, spread};
 pub use self::log::Logs;
 pub(crate) use self::log::log_path;
 pub(crate) use self::usage::add_usage;

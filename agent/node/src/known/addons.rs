@@ -13,11 +13,11 @@ use crate::pod_state::is_mirror;
 
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// The image name that marks a pod in `kube-system` as an add-on. It is never pulled.
-pub const ADDON_IMAGE: &str = "kijabi:built-in";
+pub const ADDON_IMAGE: &str = kijabi_network::dns::POD_IMAGE;
 /// The name of the service proxy's container and log.
 pub const PROXY: &str = "kube-proxy";
 /// The name of the DNS server's container and log.
-pub const DNS: &str = "coredns";
+pub const DNS: &str = kijabi_network::dns::POD_CONTAINER;
 
 /// Whether the agent stands in for this pod's container. With any other image it is an ordinary pod.
 pub(crate) fn is_addon(pod: &Pod) -> bool {
