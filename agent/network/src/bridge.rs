@@ -184,15 +184,18 @@ impl Bridge {
              }}\n"
         );
         ipv4.ensure(chains).await?;
-        // The pod network is IPv4, but pods have link-local IPv6 addresses, which no NetworkPolicy covers.
-        let chains = format!(
-            "chain link-local {{\n\
-               type filter hook prerouting priority -300; policy accept;\n\
-               iifname \"{bridge}\" drop\n\
-             }}\n"
-        );
-        if has_ipv6() { ipv6.ensure(chains).await } else { Ok(()) }
+        if has_ipv6() { ipv6.ensure(link_local_chain(&bridge)).await } else { Ok(()) }
     }
+}
+
+/// The pod network is IPv4, but pods have link-local IPv6 addresses, which no NetworkPolicy covers.
+pub(crate) fn link_local_chain(bridge: &str) -> String {
+    format!(
+        "chain link-local {{\n\
+           type filter hook prerouting priority -300; policy accept;\n\
+           iifname \"{bridge}\" drop\n\
+         }}\n"
+    )
 }
 
 /// Why the bridge must not get this range: it would cut the machine off its own network, or another
@@ -212,7 +215,7 @@ fn conflict(links: &Links, pods: Ipv4Net) -> Option<String> {
     ))
 }
 
-fn has_ipv6() -> bool {
+pub(crate) fn has_ipv6() -> bool {
     std::path::Path::new("/proc/sys/net/ipv6").exists()
 }
 

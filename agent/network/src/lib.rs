@@ -20,6 +20,7 @@ mod netlink;
 mod nft;
 pub mod nodes;
 mod options;
+mod owner;
 pub mod policies;
 pub mod preflight;
 pub mod proxy;

@@ -1,6 +1,6 @@
 //! NetworkPolicies: which connections this node's pods may take and make.
 //!
-//! Owns: one nftables table, and that a pod is isolated before its first container starts. Like the
+//! Owns: one nftables table and its copy, and that a pod is isolated before its first container starts. Like the
 //! proxy's, the table stays when the agent stops, and one that starts writes nothing before it knows
 //! everything. Pods of the whole cluster are only followed once there is a policy.
 //!
@@ -8,10 +8,12 @@
 //! seen.rs     what is kept of every pod
 //! plan.rs     PURE: policies and pods → rules for this node
 //! table.rs    PURE: rules → transactions for `nft`
+//! copy.rs     the same rules in a table that outlasts `nft flush ruleset`
 //! ```
 
 // Differs from Kubernetes: this is part of the node agent, and knows IPv4 only.
 
+mod copy;
 mod plan;
 mod seen;
 mod table;
@@ -34,10 +36,12 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use self::copy::OwnedCopy;
 use self::plan::{Rules, World, plan};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
+use crate::links::batch;
 use crate::netlink::IPV4;
 use crate::nft::nft;
 use crate::proxy::kernel::filter_bridges;
@@ -60,7 +64,7 @@ const RULES_WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Isolation {
     node: String,
-    table: String,
+    names: Names,
     /// The service address of the cluster DNS.
     dns: Option<Ipv4Addr>,
     policies: Arc<Cache<NetworkPolicy>>,
@@ -76,6 +80,14 @@ pub struct Isolation {
     isolated: Mutex<BTreeSet<Ipv4Addr>>,
 }
 
+/// What the kernel has besides the rules.
+struct Tables {
+    /// The first table, if there is one.
+    written: Option<Written>,
+    leftovers: Leftovers,
+    copy: OwnedCopy,
+}
+
 // === impl Isolation ===
 
 impl Isolation {
@@ -83,7 +95,7 @@ impl Isolation {
     pub fn new(node: &str, names: &Names, dns: Option<Ipv4Addr>) -> Arc<Self> {
         Arc::new(Self {
             node: node.to_owned(),
-            table: table_name(names),
+            names: names.clone(),
             dns,
             policies: Cache::new(&[]),
             pods: Cache::new(&[]),
@@ -160,7 +172,8 @@ impl Isolation {
     ) {
         self.policies.wait_synced().await;
         let (mut is_following, mut changes) = (false, monitor.rules());
-        let (mut rules, mut leftovers, mut table) = (None, Leftovers::default(), None);
+        let (mut rules, copy) = (None, OwnedCopy::new(&self.names));
+        let mut tables = Tables { written: None, leftovers: Leftovers::default(), copy };
         let mut anew = clock::now() + ANEW_EVERY;
         loop {
             // One list for both steps: rules must not be planned for policies whose pods are unknown.
@@ -179,7 +192,7 @@ impl Isolation {
             let Ok(wanted) = tasks::blocking(move || this.rules(policies)).await else { return };
             self.report_over_budget(rules.as_ref(), &wanted, events);
             let mut due = anew;
-            match self.write(rules.take(), &wanted, &mut leftovers, &mut table).await {
+            match self.write(rules.take(), &wanted, &mut tables).await {
                 Ok(()) => {
                     *self.isolated.lock() = wanted.pods.keys().map(|(_, pod)| *pod).collect();
                     rules = Some(wanted);
@@ -195,7 +208,7 @@ impl Isolation {
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}
                 () = woken => {}
-                () = lost(table.as_ref(), &mut changes) => {
+                () = lost(tables.written.as_ref(), &mut changes) => {
                     tracing::warn!("the table of network policies was removed; restoring it");
                     rules = None;
                 }
@@ -275,31 +288,44 @@ impl Isolation {
         &self,
         old: Option<Rules>,
         new: &Rules,
-        leftovers: &mut Leftovers,
-        written: &mut Option<Written>,
+        tables: &mut Tables,
     ) -> Result<(), Error> {
+        let (Tables { written, leftovers, copy }, name) = (tables, table_name(&self.names));
         if old.as_ref() == Some(new) && *leftovers == Leftovers::default() {
             return Ok(());
         }
         match old.filter(|old| *old != Rules::default() && *new != Rules::default()) {
             None => {
                 *written = None;
-                nft(&table::whole(&self.table, new)).await?;
+                nft(&table::whole(&name, new)).await?;
                 if *new != Rules::default() {
-                    *written = Some(Written::note(IPV4, &self.table, "to-pods").await);
+                    *written = Some(Written::note(IPV4, &name, "to-pods").await);
+                    self.filter_own_bridge().await;
                 }
+                copy.replace(new).await?;
                 *leftovers = Leftovers::default();
             }
             Some(old) => {
-                nft(&table::change(&self.table, &old, new)).await?;
+                nft(&table::change(&name, &old, new)).await?;
+                copy.change(&old, new).await?;
                 leftovers.follow(&old, new);
             }
         }
-        match nft(&leftovers.commands(&self.table)).await {
-            Ok(()) => *leftovers = Leftovers::default(),
+        match nft(&leftovers.commands(&name)).await {
+            Ok(()) => copy.remove(&std::mem::take(leftovers)).await,
             Err(error) => tracing::debug!(%error, "rules that nothing uses stay for now"),
         }
         Ok(())
+    }
+
+    /// Has the bridge's packets pass the tables also while `sysctl --system` has turned that off for
+    /// all bridges.
+    async fn filter_own_bridge(&self) {
+        let flags = "nf_call_iptables 1 nf_call_ip6tables 1";
+        let command = format!("link set {} type bridge {flags}", self.names.bridge());
+        if let Err(error) = batch("ip", &[command]).await {
+            tracing::debug!(%error, "policies depend on bridge-nf-call-iptables");
+        }
     }
 }
 
@@ -315,8 +341,9 @@ async fn lost(table: Option<&Written>, changes: &mut watch::Receiver<()>) {
     std::future::pending::<()>().await;
 }
 
-/// Removes the table, once no agent runs here any more.
+/// Removes the tables, once no agent runs here any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
+    OwnedCopy::new(names).replace(&Rules::default()).await?;
     nft(&table::whole(&table_name(names), &Rules::default())).await
 }
 

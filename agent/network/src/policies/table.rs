@@ -19,11 +19,16 @@ pub(super) struct Leftovers {
 /// The transaction that makes the whole table, in place of one that may be there. Without rules there
 /// is none: packets then cost nothing.
 pub(super) fn whole(table: &str, rules: &Rules) -> String {
-    let mut text = format!("add table ip {table}\ndelete table ip {table}\n");
+    let deletion = format!("add table ip {table}\ndelete table ip {table}\n");
     if *rules == Rules::default() {
-        return text;
+        return deletion;
     }
-    let _ = writeln!(text, "add table ip {table}");
+    format!("{deletion}add table ip {table}\n{}", contents(table, rules))
+}
+
+/// The commands that fill an empty table.
+pub(super) fn contents(table: &str, rules: &Rules) -> String {
+    let mut text = String::new();
     for way in Way::BOTH {
         let _ = writeln!(text, "add map ip {table} {} {{ type ipv4_addr : verdict; }}", way.name());
     }
