@@ -13,8 +13,8 @@ use serde_json::Value;
 pub(crate) fn expand(arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
     let Some(file) = named_file(&arguments) else { return Ok(arguments) };
     let path = Path::new(&file);
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = kijabi_common::config_text::read(path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     let from_file = flags(&text).with_context(|| format!("in {}", path.display()))?;
     let is_given = |name: &str| {
         let given = arguments.iter().filter_map(|argument| argument.to_str());

@@ -30,7 +30,7 @@ impl Arguments {
 
     /// Those of the first container of a static pod.
     pub(super) fn of_manifest(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)
+        let text = kijabi_common::config_text::read(path)
             .with_context(|| format!("cannot read {}", path.display()))?;
         let pod: Value =
             serde_saphyr::from_str(&text).with_context(|| format!("in {}", path.display()))?;

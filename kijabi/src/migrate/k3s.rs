@@ -134,7 +134,7 @@ fn in_files(settings: &Path) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
 
     let mut found = BTreeMap::<String, Vec<String>>::new();
     for path in std::iter::once(settings.to_owned()).chain(more) {
-        let text = match std::fs::read_to_string(&path) {
+        let text = match kijabi_common::config_text::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };

@@ -172,7 +172,7 @@ impl Settings {
     /// Reads the settings; `None` if the machine belongs to no cluster yet.
     pub(crate) fn load(data: &Path) -> anyhow::Result<Option<Self>> {
         let path = Self::path(data);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match kijabi_common::config_text::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };

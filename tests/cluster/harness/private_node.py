@@ -11,7 +11,7 @@ from pathlib import Path
 from . import images
 from .api import Api
 from .pods import IMAGE
-from .wait import eventually
+from .wait import TIMEOUT, eventually
 
 NAME = "solo"
 
@@ -34,10 +34,10 @@ class PrivateNode:
         self._process = subprocess.Popen([*self._kijabi, *arguments], env=os.environ | bus)
         return self._process
 
-    def restart(self, **settings):
-        """Starts the cluster anew with these KubeletConfiguration fields."""
+    def restart(self, text=None, **settings):
+        """Starts the cluster anew with these KubeletConfiguration fields, or a file of these bytes."""
         self.agent.mkdir(parents=True, exist_ok=True)
-        (self.agent / "config.yaml").write_text(json.dumps(settings))
+        (self.agent / "config.yaml").write_bytes(text or json.dumps(settings).encode())
         self.spawn("up", f"--data-dir={self.agent.parent}", f"--node-name={NAME}")
         self.api = eventually(lambda: Api(self.agent.parent / "admin.conf"))
         eventually(lambda: self.api.get(f"/api/v1/nodes/{NAME}/proxy/configz"))
@@ -47,7 +47,8 @@ class PrivateNode:
         images.load(self.agent, name)
 
 
-def _enter(namespace):
+def enter_network(namespace):
+    """Moves the calling thread into the network namespace of an open file."""
     assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
 
 
@@ -61,8 +62,8 @@ def empty_machine():
         command += [directory / "kubelet", "/var/lib/kubelet"]
         holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
         assert holder.stdout.readline()
-        stack.callback(_enter, stack.enter_context(open("/proc/thread-self/ns/net")))
-        _enter(stack.enter_context(open(f"/proc/{holder.pid}/ns/net")))
+        stack.callback(enter_network, stack.enter_context(open("/proc/thread-self/ns/net")))
+        enter_network(stack.enter_context(open(f"/proc/{holder.pid}/ns/net")))
         node = PrivateNode(directory, f"/proc/{holder.pid}/ns")
         stack.callback(lambda: node.spawn("down", f"--data-dir={node.agent.parent}").wait())
         yield node
@@ -75,3 +76,14 @@ def private_node(**settings):
         node.restart(**settings)
         node.import_image()
         yield node
+
+
+def init_refusal(directory, script, *flags):
+    """The errors of `kijabi init` on a new machine, after a shell script has run there."""
+    network = "ip link add eth0 type bridge; ip address add 192.0.2.1/24 dev eth0; ip link set eth0 up"
+    init = [os.environ["KIJABI_BINARY"], "init", f"--data-dir={directory}", "--detached", *flags]
+    script = f'{network}; {script}; exec "$@" --apiserver-advertise-address=192.0.2.1'
+    command = ["unshare", "--net", "--mount", "--pid", "--kill-child", "sh", "-ec", script, "sh", *init]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode, done.stdout
+    return done.stderr

@@ -134,6 +134,9 @@ impl Registries {
             (username, _) => (username.unwrap_or_default(), auth.password.unwrap_or_default()),
         };
         let identity_token = auth.identity_token.unwrap_or_default();
+        if username.is_empty() && identity_token.is_empty() {
+            self.warnings.push(format!("{place}: a login needs a username or an identity_token"));
+        }
         let login = Login { username, password, identity_token };
         match name {
             ANY => self.warnings.push(format!("{place}: a login needs the name of its registry")),

@@ -105,7 +105,7 @@ impl Settings {
     pub fn load(file: Option<&Path>, data: &Path) -> Result<Self, Error> {
         let path = file.map_or_else(|| data.join("config.yaml"), Path::to_owned);
         let text = if file.is_some() || path.exists() {
-            std::fs::read_to_string(&path).map_err(Error::file(&path))?
+            kijabi_common::config_text::read(&path).map_err(Error::file(&path))?
         } else {
             "{}".to_owned()
         };

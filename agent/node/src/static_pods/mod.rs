@@ -21,7 +21,7 @@ const HASH: &str = "kubernetes.io/config.hash";
 
 /// The manifest files last read: their text and the last valid pod of each.
 #[derive(Default)]
-pub(crate) struct Manifests(BTreeMap<PathBuf, (String, Option<Arc<Pod>>)>);
+pub(crate) struct Manifests(BTreeMap<PathBuf, (Vec<u8>, Option<Arc<Pod>>)>);
 
 impl Manifests {
     /// The pods that `directory` defines. A file that turns invalid keeps its previous pod.
@@ -44,24 +44,28 @@ impl Manifests {
     }
 
     fn read(&mut self, path: &Path, node: &str) {
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         let read = std::fs::File::open(path)
-            .and_then(|it| it.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+            .and_then(|it| it.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes));
         let (known, pod) = self.0.entry(path.to_owned()).or_default();
-        if read.is_ok() && *known != text {
-            match parse(&text, node) {
+        if read.is_ok() && *known != bytes {
+            match decode(&bytes).and_then(|text| parse(&text, node)) {
                 Ok(parsed) => *pod = Some(Arc::new(parsed)),
                 Err(error) => tracing::error!(file = %path.display(), error, "invalid static pod"),
             }
-            *known = text;
+            *known = bytes;
         }
     }
 }
 
-fn parse(text: &str, node: &str) -> Result<Pod, String> {
-    if text.len() as u64 >= MANIFEST_BYTES_MAX {
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    if bytes.len() as u64 >= MANIFEST_BYTES_MAX {
         return Err("the file is too large".to_owned());
     }
+    kijabi_common::config_text::decode(bytes)
+}
+
+fn parse(text: &str, node: &str) -> Result<Pod, String> {
     let mut value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     quote_quantities(&mut value, false);
     let pod: Pod = serde_json::from_value(value).map_err(|error| error.to_string())?;

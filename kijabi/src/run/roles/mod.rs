@@ -152,7 +152,8 @@ async fn controllers(
 /// The CA that pods are given: that of the file, or else the one of the kubeconfig's cluster.
 fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
     let read = |path: &Path| {
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+        kijabi_common::config_text::read(path)
+            .with_context(|| format!("cannot read {}", path.display()))
     };
     if let Some(file) = file {
         return read(file);
