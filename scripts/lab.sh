@@ -2,9 +2,9 @@
 # A cluster of several machines on this one. Each machine is a network namespace with an address, a
 # data folder and real containers of its own; nothing outside of them sees their network.
 #
-#   lab.sh up [--masters N] [--workers N] [-- FLAG...]
-#                                           make the machines and the cluster (1 and 3); the flags are
-#                                           for `kijabi init`
+#   lab.sh up [--masters N] [--workers N] [--join FLAG]... [-- FLAG...]
+#                                           make the machines and the cluster (1 and 3); the last flags
+#                                           are for `kijabi init`, the others for `kijabi join`
 #   lab.sh exec MACHINE COMMAND...          run a command there, such as `kubectl get nodes`
 #   lab.sh halt MACHINE                     cut its power: every process there is killed
 #   lab.sh start MACHINE [NAME=VALUE...]    power on, with these variables in its environment; a program
@@ -16,6 +16,8 @@
 #   lab.sh destroy                          remove everything
 #
 # KIJABI_LAB names another lab, which runs beside the first one; KIJABI_BINARY another program.
+# KIJABI_LAB_BOOT names a shell script that a machine sources, with its name in MACHINE, whenever it gets
+# a new mount table: it may mount, and set variables and kernel settings.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 lab="${KIJABI_LAB:-lab}"
@@ -30,7 +32,8 @@ data() { echo "$folder/$1/data"; }
 machines() { [ -d "$folder" ] && ls "$folder" | grep -vE '^(bin|cgroup|hosts)$' || true; }
 
 # `ip netns exec` gives a command its own /sys, in which the cgroups are missing. Each machine also gets
-# its own /var/lib/kubelet, where CSI drivers and device plugins register.
+# its own /var/lib/kubelet, where CSI drivers and device plugins register. The labs' copies of the cgroups
+# are then unmounted: runc uses the first that it finds, which may go away with another lab.
 within() {
     local machine=$1 pid
     shift
@@ -41,8 +44,10 @@ within() {
         return
     fi
     mkdir -p "$folder/$machine/kubelet" /var/lib/kubelet
-    ip netns exec "$(space "$machine")" sh -c \
-        'mount --rbind "$0" /sys/fs/cgroup && mount --bind "$1" /var/lib/kubelet && shift && exec "$@"' \
+    MACHINE=$machine ip netns exec "$(space "$machine")" sh -ec \
+        'mount --rbind "$0" /sys/fs/cgroup; mount --bind "$1" /var/lib/kubelet; shift
+        findmnt -rn -t tmpfs,cgroup2 -o TARGET | grep "/cgroup$" | grep -v ^/sys/ | xargs -r umount -lq || true
+        . "${KIJABI_LAB_BOOT:-/dev/null}"; exec "$@"' \
         "$folder/cgroup" "$folder/$machine/kubelet" "$@"
 }
 known() { [ -d "$folder/$1" ] || fail "there is no machine $1; there are: $(machines | tr '\n' ' ')"; }
@@ -84,15 +89,17 @@ join() { # NAME ADDRESS ARGUMENTS...
 }
 
 up() {
-    local masters=1 workers=3 key n pids=()
+    local masters=1 workers=3 key n pids=() joining=() pods=(--pod-network-cidr=172.16.0.0/16)
     while [ $# -gt 0 ]; do
         case $1 in
             --masters) masters=$2; shift 2 ;;
             --workers) workers=$2; shift 2 ;;
+            --join) joining+=("$2"); shift 2 ;;
             --) shift; break ;;
             *) fail "unknown argument $1" ;;
         esac
     done
+    if [[ $* == *--pod-network-cidr* ]]; then pods=(); fi
     [ -z "$(machines)" ] || fail "the lab runs already; 'lab.sh destroy' removes it"
     mkdir -p "$folder/bin" "$folder/cgroup"
     mount --rbind --make-rslave /sys/fs/cgroup "$folder/cgroup"
@@ -109,17 +116,17 @@ up() {
     for ((n = 1; n <= workers; n++)); do add_machine "w$n-k8s" $((100 + n)); done
     step "the machines are there"
     key=$("$kijabi" certs certificate-key)
-    within m-k8s "$kijabi" --log=warn init --token "$token" --token-ttl 0 --pod-network-cidr=172.16.0.0/16 \
+    within m-k8s "$kijabi" --log=warn init --token "$token" --token-ttl 0 "${pods[@]}" \
         --apiserver-advertise-address="$subnet.10" --upload-certs --certificate-key "$key" --node-name m-k8s \
         --data-dir "$(data m-k8s)" --admin-kubeconfig "$folder/m-k8s/admin.conf" --detached "$@" \
         >"$folder/m-k8s/init.log" 2>&1 ||
         { cat "$folder/m-k8s/init.log" >&2; tail -n 20 "$(data m-k8s)/kijabi.log" >&2 || true; fail "m-k8s did not start"; }
     step "m-k8s carries the control plane"
     for ((n = 1; n <= workers; n++)); do
-        join "w$n-k8s" "$subnet.$((100 + n))" & pids+=($!)
+        join "w$n-k8s" "$subnet.$((100 + n))" "${joining[@]}" & pids+=($!)
     done
     for ((n = 2; n <= masters; n++)); do
-        join "m$n-k8s" "$subnet.$((9 + n))" --control-plane --certificate-key "$key"
+        join "m$n-k8s" "$subnet.$((9 + n))" --control-plane --certificate-key "$key" "${joining[@]}"
     done
     for pid in "${pids[@]}"; do wait "$pid" || exit 1; done
     step "the cluster is up"

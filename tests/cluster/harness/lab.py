@@ -47,9 +47,9 @@ def agent_down(machine, how):
             control("start", machine)
 
 
-def run(*command):
+def run(*command, timeout=TIMEOUT):
     """Runs a command that must succeed and returns its standard output."""
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT)
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
@@ -59,9 +59,14 @@ def control(*arguments):
     return run(ROOT / "scripts/lab.sh", *arguments)
 
 
+def enter(machine):
+    """What to put before a command to run it in a machine's network namespace."""
+    return ["nsenter", f"--net=/run/netns/{os.environ['KIJABI_LAB']}-{machine}"]
+
+
 def on(machine, script):
     """Runs a shell script in a machine's network namespace; "lan" is a host outside the cluster."""
-    return run("nsenter", f"--net=/run/netns/{os.environ['KIJABI_LAB']}-{machine}", "sh", "-c", script)
+    return run(*enter(machine), "sh", "-c", script)
 
 
 @contextlib.contextmanager

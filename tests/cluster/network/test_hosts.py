@@ -2,14 +2,17 @@
 
 import contextlib
 import signal
+from pathlib import Path
+from string import Template
 
 import yaml
 
 from harness import eventually, lab, serial
-from harness.network import HTTP, ROUTER, accepts, expect, expose, replies, server, start, tunnels
+from harness.network import HTTP, ROUTER, accepts, expect, expose, image, replies, server, start, tunnels
+from harness.own_lab import CLOUD
+from harness.pod_network import start_pair
 
 W1, W2 = lab.WORKERS
-HOST_PORT = 14400
 # What Docker and ufw leave, with the port of the node server opened as docs/cluster.md asks.
 IPTABLES = """
 iptables -A INPUT -i lo -j ACCEPT
@@ -23,9 +26,6 @@ NFTABLES = """nft 'table inet host {
   chain through { type filter hook forward priority 10; policy drop; }
 }'"""
 FIREWALLS = {W1: IPTABLES, W2: NFTABLES}
-CLOUD = """nft 'table bridge cloud { chain frames { type filter hook prerouting priority -500;
-  ip saddr != 192.168.1.0/24 drop; ip daddr != 192.168.1.0/24 drop; ip frag-off & 0x3fff != 0 drop
-}; }'"""
 
 
 def set_mtu(mtu):
@@ -41,7 +41,7 @@ def set_mtu(mtu):
 @contextlib.contextmanager
 def hostile():
     try:
-        lab.on("lan", CLOUD)
+        lab.on("lan", f"nft '{CLOUD}'")
         for node, firewall in FIREWALLS.items():
             lab.on(node, firewall)
         set_mtu(1450)
@@ -67,26 +67,19 @@ def kernel_state(node):
 @serial
 def test_pods_work_on_hostile_hosts_and_lost_state_comes_back(api):
     with hostile():
-        ports = [{"containerPort": HTTP, "hostPort": HOST_PORT}]
-        ips = start(
-            api, server("client", W1, "client"), server("web", W2, ports=ports), server("shut", W2, "shut")
-        )
-        port = expose(api, "web", type="NodePort")["ports"][0]["nodePort"]
+        shapes = Template(Path(__file__).with_name("shapes.yaml").read_text())
+        api.create(shapes.safe_substitute(NAMESPACE=api.namespace, IMAGE=image("curl")))
+        works, shut = start_pair(api, W1, W2), start(api, server("shut", W2, "shut"))["shut"]
         policy = {"podSelector": {"matchLabels": {"app": "shut"}}, "policyTypes": ["Ingress"]}
         api.networkpolicies.create({"metadata": {"name": "shut"}, "spec": policy})
-        api.exec("web", "head -c 1000000 /dev/zero >/tmp/large")
         assert api.exec("client", "cat /sys/class/net/eth0/mtu") == "1400\n"
-        expect(api, "client", f"{ips['shut']}:{HTTP}", "failed")
-
-        def works():
-            expect(api, "client", "web/cgi-bin/client", ips["client"])
-            assert api.exec("client", "timeout 30 wget -qO- web/large | wc -c") == "1000000\n"
-            for name in ("client", "web"):
-                assert "repositories" in api.exec(name, f"timeout 10 wget -qO- {ROUTER}:5000/v2/_catalog")
-            for target in (f"{lab.ADDRESSES[W1]}:{port}", f"{lab.ADDRESSES[W2]}:{HOST_PORT}"):
-                assert lab.on("lan", f"curl -sSm10 {target}/large | wc -c") == "1000000\n"
+        expect(api, "client", f"{shut}:{HTTP}", "failed")
 
         works()
+        for address in lab.ADDRESSES.values():
+            eventually(lambda: "machine_cpu_cores" in lab.on("lan", f"curl -sSm10 {address}:14403"))
+        api.statefulsets.delete("scraper")
+        api.pods.wait_gone("scraper-0")
         before = {node: kernel_state(node) for node in lab.WORKERS}
         devices = "for device in $(ip -br link | grep -oE '^kjt?[0-9a-f]+'); do ip link {}; done"
         for damage in [
@@ -100,7 +93,7 @@ def test_pods_work_on_hostile_hosts_and_lost_state_comes_back(api):
             for node in lab.WORKERS:
                 eventually(lambda: kernel_state(node) == before[node], damage, timeout=10)
             works()
-        assert replies(api, "client", f"{ips['shut']}:{HTTP}") == {"failed"}
+        assert replies(api, "client", f"{shut}:{HTTP}") == {"failed"}
         api.pods.delete_collection()
 
 

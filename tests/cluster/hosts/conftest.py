@@ -1,0 +1,10 @@
+"""Each test here has a lab of its own; see README.md."""
+
+import pytest
+
+from harness import debian
+
+
+@pytest.fixture(scope="session", autouse=True)
+def packages():
+    debian.unpack()
