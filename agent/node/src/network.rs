@@ -89,7 +89,10 @@ impl Network<'_> {
         });
         let ((count, open_nodes), node) = (watch::channel(0), shared.clone());
         self.spawn("open-nodes", count_open(directory.clone(), components::AGENT_LABEL, count));
-        self.spawn("addon-spread", async move { components::spread(reporter(&node), open_nodes).await });
+        self.spawn(
+            "addon-spread",
+            async move { components::spread(reporter(&node), open_nodes).await },
+        );
         directory.follow(&config.client, shutdown);
         Ok(proxy)
     }

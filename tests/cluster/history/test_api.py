@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+
 from harness import ApiError, Kubectl, crds, eventually
 from harness.lab import run
 from harness.servers import Servers, stop
@@ -119,7 +120,9 @@ def test_stock_clients_read_the_past_and_cannot_write_it(api):
     assert past.configmaps.get("a") == made[0]
     assert refused(past.configmaps.get, "f").code == 404
     assert past.configmaps.names(labelSelector="odd=1") == ["b", "d"]
-    assert past.within(None).configmaps.names(fieldSelector=f"metadata.namespace={api.namespace}") == [*"abcde"]
+    assert past.within(None).configmaps.names(fieldSelector=f"metadata.namespace={api.namespace}") == [
+        *"abcde"
+    ]
     watch = past.configmaps.watch(fieldSelector="metadata.name=b")
     assert next(watch) == ("ADDED", made[1])
     watch.close()

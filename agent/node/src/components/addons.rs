@@ -48,7 +48,9 @@ pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, dns: Option<
             }
             let is_ready = is_synced && (is_proxy || dns.is_some());
             let address = dns.and_then(|it| it.standby).filter(|_| !is_proxy);
-            if let Err(ApiError::Other(error)) = sync(&node, &pod, is_ready, address, &agent_started).await {
+            if let Err(ApiError::Other(error)) =
+                sync(&node, &pod, is_ready, address, &agent_started).await
+            {
                 tracing::warn!(error, pod = pod.name_any(), "cannot update an add-on's pod");
                 has_failed = true;
             }
