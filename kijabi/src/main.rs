@@ -50,9 +50,12 @@ fn main() -> ExitCode {
                 return roles::store::print(&format!("Kubernetes {version}"));
             }
         },
-        None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|arguments| {
-            roles::run(cli::Cli::parse_from(std::iter::once(program).chain(arguments)))
-        }),
+        None => match kijabi_inspect::plug_in(Path::new(&program), &rest) {
+            Some(command) => kijabi_inspect::run(command),
+            None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|all| {
+                roles::run(cli::Cli::parse_from(std::iter::once(program).chain(all)))
+            }),
+        },
     };
     match ran {
         Ok(()) => ExitCode::SUCCESS,

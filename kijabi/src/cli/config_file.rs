@@ -39,10 +39,11 @@ fn flag(name: &str, value: &str) -> OsString {
 
 fn named_file(arguments: &[OsString]) -> Option<OsString> {
     let is_ours = |argument: &OsString| argument == "init" || argument == "join";
-    if !arguments.iter().any(is_ours) {
+    // What follows `--` is another program's.
+    let mut arguments = arguments.iter().take_while(|argument| *argument != "--");
+    if !arguments.clone().any(is_ours) {
         return None;
     }
-    let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         if argument == "--config" {
             return arguments.next().cloned();

@@ -71,6 +71,8 @@ pub(crate) enum Command {
     /// Manage this machine's certificates.
     #[command(subcommand)]
     Certs(machine::Certs),
+    #[command(flatten)]
+    Inspect(Box<kijabi_inspect::Command>),
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
     Store,
     /// Run an API server on an etcd endpoint.

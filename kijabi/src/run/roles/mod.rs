@@ -29,6 +29,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
             bail!("`store` has to come first: it takes etcd's flags, such as --log-level")
         }
         Command::Kubeconfig(args) => return kubeconfig(&args),
+        Command::Inspect(command) => return kijabi_inspect::run(*command),
         Command::Completion { shell } => return manual::print_completion(shell),
         Command::ManPages { folder } => return manual::write_pages(&folder),
         Command::ContainerImage(args) => return container_image::write(&args),
@@ -68,6 +69,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Bench(args) => component::run(|_| kijabi_benches::load::run(*args)),
         Command::Store
         | Command::Kubeconfig(_)
+        | Command::Inspect(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }
         | Command::Envtest(_)

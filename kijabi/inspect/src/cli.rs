@@ -1,0 +1,167 @@
+//! The commands' flags and help. Names follow kubectl's.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{Args, ColorChoice, Parser, Subcommand, ValueEnum};
+
+const TIMES: &str = "A TIME is \"2h ago\", \"90s\", \"yesterday 14:00\", \"14:30\", \
+    \"2026-03-01 09:00\", RFC 3339, the output of date(1), or Unix time. Without a zone it is local.";
+
+#[derive(Debug, Parser)]
+#[command(name = "kubectl", version, propagate_version = true)]
+pub(crate) struct PlugIn {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// The commands that show what a cluster does and did.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Show who changed what and when: of an object, a resource, a namespace or the cluster.
+    #[command(after_help = TIMES)]
+    History(History),
+    /// Show each field of an object with its last author.
+    Blame(Subject),
+    /// Run a command, such as kubectl or k9s, against the cluster as it was; read-only.
+    #[command(after_help = TIMES)]
+    At(At),
+    /// Bring back an object's earlier state, a deleted object, or a deleted namespace's objects.
+    #[command(after_help = TIMES)]
+    Undo(Undo),
+    /// Show a pod's life as a timeline; of a workload, Service or claim, that of its newest pod.
+    Trace(Subject),
+    /// Say what a pod, workload, Service or claim is waiting for.
+    Why(Subject),
+    /// Serve a read-only web console on loopback, with the rights of your kubeconfig.
+    Console(Console),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Connection {
+    /// The kubeconfig; by default $KUBECONFIG, ~/.kube/config, or this machine's admin.conf.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) kubeconfig: Option<PathBuf>,
+    /// The kubeconfig's context; by default its current one.
+    #[arg(long)]
+    pub(crate) context: Option<String>,
+    /// The namespace; by default that of the context.
+    #[arg(short, long)]
+    pub(crate) namespace: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Text,
+    Json,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Display {
+    /// The form of the output.
+    #[arg(short, long, default_value = "text")]
+    pub(crate) output: Format,
+    /// When to use colours; `auto` means on a terminal, unless NO_COLOR is set.
+    #[arg(long, value_name = "WHEN", default_value = "auto")]
+    pub(crate) color: ColorChoice,
+}
+
+impl Display {
+    pub(crate) fn is_json(&self) -> bool {
+        self.output == Format::Json
+    }
+}
+
+/// The arguments of a command about one object.
+#[derive(Args, Debug)]
+pub struct Subject {
+    /// TYPE/NAME or TYPE NAME, as for kubectl.
+    #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
+    pub(crate) words: Vec<String>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub(crate) display: Display,
+}
+
+/// The arguments of `history`.
+#[derive(Args, Debug)]
+pub struct History {
+    /// TYPE/NAME, TYPE NAME or TYPE, as for kubectl; by default everything in the namespace.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    pub(crate) words: Vec<String>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// All namespaces, and objects that are in none.
+    #[arg(short = 'A', long)]
+    pub(crate) all_namespaces: bool,
+    /// Only changes from this time on.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) since: Option<String>,
+    /// Only changes up to this time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) until: Option<String>,
+    /// How many of the newest changes to show.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub(crate) limit: u16,
+    /// Only deletions.
+    #[arg(long)]
+    pub(crate) deleted: bool,
+    /// Also changes of status, and Events.
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// One line for each change, without the difference.
+    #[arg(long)]
+    pub(crate) brief: bool,
+    /// Erase the object's past on every API server, after asking.
+    #[arg(long, requires = "words")]
+    #[arg(conflicts_with_all = ["all_namespaces", "since", "until", "limit", "deleted", "all", "brief"])]
+    pub(crate) erase: bool,
+    /// Do not ask before erasing.
+    #[arg(short, long, requires = "erase")]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) display: Display,
+}
+
+/// The arguments of `at`.
+#[derive(Args, Debug)]
+pub struct At {
+    /// The moment to look at.
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) time: String,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// Runs with KUBECONFIG set; its exit status is passed on.
+    #[arg(last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// The arguments of `undo`.
+#[derive(Args, Debug)]
+pub struct Undo {
+    #[command(flatten)]
+    pub(crate) subject: Subject,
+    /// Go back to the state at this time; by default to that before the last change or the deletion.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) to: Option<String>,
+    /// Do not ask.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Show what would be written, and write nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// The arguments of `console`.
+#[derive(Args, Debug)]
+pub struct Console {
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// The port on 127.0.0.1; 0 picks a free one.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) port: u16,
+    /// Only print the address.
+    #[arg(long)]
+    pub(crate) no_browser: bool,
+}

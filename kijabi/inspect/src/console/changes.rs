@@ -1,0 +1,79 @@
+//! Changes with their differences, newest first.
+
+use maud::{Markup, html};
+
+use super::frame::{Page, badge, section};
+use crate::diff::Mark;
+use crate::objects::Health;
+use crate::past::{Change, Changes, Filter, Operation};
+use crate::{history, limits, moment};
+
+pub(super) async fn view(page: &Page<'_>) -> Markup {
+    let filter = Filter { namespace: page.place.namespace.clone(), ..Filter::default() };
+    section("Changes", list(page, filter, limits::CHANGES_SHOWN).await)
+}
+
+pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Markup> {
+    let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+    let is_shown = |it: &Change| {
+        history::is_news(it, &filter)
+            && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
+    };
+    let (mut changes, mut shown) = (Changes::new(&page.session, filter.clone()), Vec::new());
+    changes.budget = limits::CHANGES_READ_FOR_PAGE;
+    while shown.len() < most
+        && let Some(change) = changes.find(is_shown).await?
+    {
+        shown.push(change);
+    }
+    let oldest = shown.last().map(|change| change.time).filter(|_| changes.has_more());
+    let gaps =
+        extent.gaps_in(oldest.unwrap_or(extent.begins), page.session.at.unwrap_or(extent.now));
+    Ok(html! {
+        @for gap in gaps { p.warning { (gap.text()) } }
+        @for change in &shown { (entry(page, change)) }
+        @if shown.is_empty() { p.pager { "No recent changes that you may see." } }
+        @if let Some(oldest) = oldest.filter(|_| most == limits::CHANGES_SHOWN) {
+            p.pager { a href=(page.place.at(Some(moment::shifted(oldest, -1))).link()) { "Older" } }
+        }
+    })
+}
+
+fn entry(page: &Page<'_>, change: &Change) -> Markup {
+    let health = match change.operation {
+        Operation::Created => Health::Good,
+        _ if change.is_deletion() => Health::Bad,
+        _ => Health::Waiting,
+    };
+    let rows = history::difference(change, false);
+    let class = |mark: Mark| match mark {
+        Mark::Place => "place",
+        Mark::Same => "same",
+        Mark::Removed => "removed",
+        Mark::Added => "added",
+    };
+    html! {
+        article.change {
+            p {
+                a.time href=(page.place.at(Some(change.time)).link()) title="Show this moment" {
+                    (moment::show(change.time))
+                }
+                (badge(health, change.action()))
+                a href=(page.place.object(&change.resource, &change.namespace, &change.name)) {
+                    (change.object())
+                }
+                span.faint { (change.namespace) }
+                span.author { b { (change.user) } " " span.faint { (change.means()) } }
+            }
+            @if let Some(gap) = change.gap() { p.warning { (gap) } }
+            @if !rows.is_empty() {
+                pre.diff {
+                    @for (mark, text) in rows.iter().take(limits::LINES_SHOWN) {
+                        span class=(class(*mark)) { (mark.sign()) (text) }
+                    }
+                    @if rows.len() > limits::LINES_SHOWN { span.place { "…" } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! What every page has: navigation, the namespace, the time slider. And the pieces that views share.
+
+use jiff::Timestamp;
+use maud::{DOCTYPE, Markup, html};
+
+use super::lists::Items;
+use super::place::Place;
+use super::{Console, changes, object, overview, tables};
+use crate::objects::Health;
+use crate::past::Extent;
+use crate::session::{Session, api_path};
+use crate::{limits, moment};
+
+const VIEWS: [(&str, &str); 5] = [
+    ("", "Overview"),
+    ("workloads", "Workloads"),
+    ("pods", "Pods"),
+    ("nodes", "Nodes"),
+    ("changes", "Changes"),
+];
+/// The slider's positions; the age grows with the square of the distance from the last.
+const POSITIONS: f64 = 1_000.0;
+
+/// One request for a page.
+pub(super) struct Page<'a> {
+    console: &'a Console,
+    /// At the page's time.
+    pub(super) session: Session,
+    pub(super) place: Place,
+    pub(super) extent: anyhow::Result<Extent>,
+}
+
+impl Page<'_> {
+    pub(super) async fn list(
+        &self,
+        api_version: &str,
+        namespace: &str,
+        plural: &str,
+    ) -> anyhow::Result<Items> {
+        self.console.lists.get(&self.session, &api_path(api_version, namespace, plural, "")).await
+    }
+
+    /// The time from `since` to the page's.
+    pub(super) fn age(&self, since: Option<Timestamp>) -> String {
+        let now = self.session.at.or_else(|| self.extent.as_ref().ok().map(|extent| extent.now));
+        let own = || Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64);
+        let now = now.or_else(|| own().ok()).unwrap_or_default();
+        since.map(|since| moment::length(now.duration_since(since))).unwrap_or_default()
+    }
+
+    /// This page's share of the rows, and links to the other pages.
+    pub(super) fn paged<'r, T>(&self, rows: &'r [T]) -> (&'r [T], Markup) {
+        let last = rows.len().saturating_sub(1) / limits::ROWS;
+        let page = self.place.page.min(last);
+        let (from, to) = (page * limits::ROWS, rows.len().min((page + 1) * limits::ROWS));
+        let link = |page: usize| Place { page, ..self.place.clone() }.link();
+        let pager = html! {
+            p.pager {
+                @if rows.is_empty() { "Nothing here." } @else {
+                    (from + 1) "–" (to) " of " (rows.len())
+                }
+                @if page > 0 { a href=(link(page - 1)) rel="prev" { "Previous" } }
+                @if page < last { a href=(link(page + 1)) rel="next" { "Next" } }
+            }
+        };
+        (&rows[from..to], pager)
+    }
+}
+
+pub(super) fn class(health: Health) -> &'static str {
+    match health {
+        Health::Bad => "bad",
+        Health::Waiting => "waiting",
+        Health::Good => "good",
+        Health::Done => "done",
+    }
+}
+
+pub(super) fn badge(health: Health, text: &str) -> Markup {
+    html! { span class={ "badge " (class(health)) } { (text) } }
+}
+
+/// The markup, or in its place what kept it from being made.
+pub(super) fn or_error(result: anyhow::Result<Markup>) -> Markup {
+    result.unwrap_or_else(|error| html! { p.error { (format!("{error:#}")) } })
+}
+
+pub(super) fn section(title: &str, content: anyhow::Result<Markup>) -> Markup {
+    html! { section { h2 { (title) } (or_error(content)) } }
+}
+
+pub(super) async fn page(console: &Console, place: Place) -> Markup {
+    let extent = Extent::of(&console.session).await;
+    let at = match &extent {
+        _ if place.at.is_empty() => Ok(None),
+        Ok(extent) => extent.moment(&place.at).map(Some),
+        Err(error) => Err(anyhow::anyhow!("{error:#}")),
+    };
+    let session = console.session.at(at.as_ref().ok().copied().flatten());
+    // Links keep the moment, not "2h ago".
+    let place = if at.is_ok() { place.at(session.at) } else { place };
+    let page = Page { console, session, place, extent };
+    let content = match (at, page.place.view.as_str()) {
+        (Err(error), _) => Err(error),
+        (_, "workloads") => tables::workloads_view(&page).await,
+        (_, "pods") => tables::pods_view(&page).await,
+        (_, "nodes") => tables::nodes_view(&page).await,
+        (_, "changes") => Ok(changes::view(&page).await),
+        (_, "object") => object::view(&page).await,
+        _ => Ok(overview::view(&page).await),
+    };
+    let namespaces = page.list("v1", "", "namespaces").await.unwrap_or_default();
+    frame(&page, &namespaces, &or_error(content))
+}
+
+fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
+    let place = &page.place;
+    let is_past = !place.at.is_empty();
+    let is_listed = namespaces.iter().any(|it| it.name() == place.namespace);
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "Kijabi" }
+                link rel="icon" href="icon.svg";
+                link rel="stylesheet" href="console.css";
+                script type="module" src="console.js" {}
+            }
+            body.past[is_past] data-link=(place.link()) {
+                header {
+                    a.brand href=(place.view("").link()) { img src="icon.svg" alt=""; "Kijabi" }
+                    nav {
+                        @for (view, title) in VIEWS {
+                            a.current[place.view == view] href=(place.view(view).link()) { (title) }
+                        }
+                    }
+                    @if ["workloads", "pods", "nodes", "changes"].contains(&place.view.as_str()) {
+                        input name="search" type="search" value=(place.search) placeholder="Filter"
+                            aria-label="Filter";
+                    }
+                    select name="namespace" aria-label="Namespace" {
+                        option value="" selected[place.namespace.is_empty()] { "All namespaces" }
+                        @if !is_listed && !place.namespace.is_empty() {
+                            option value=(place.namespace) selected { (place.namespace) }
+                        }
+                        @for it in namespaces {
+                            option value=(it.name()) selected[it.name() == place.namespace] { (it.name()) }
+                        }
+                    }
+                }
+                div.clock { (clock(page)) }
+                p.error.offline { "The console does not answer: is it still running?" }
+                main { (content) }
+                footer { (page.session.server) " · read-only" }
+            }
+        }
+    }
+}
+
+fn clock(page: &Page<'_>) -> Markup {
+    let extent = match &page.extent {
+        Ok(extent) => extent,
+        Err(error) => return html! { span.live { "Live" } span.faint { (error) } },
+    };
+    let (begins, now) = (extent.begins.as_millisecond(), extent.now.as_millisecond());
+    let position = |time: Timestamp| {
+        let age = (now - time.as_millisecond()) as f64 / (now - begins).max(1) as f64;
+        (POSITIONS * (1.0 - age.clamp(0.0, 1.0).sqrt())).round()
+    };
+    let at = page.session.at;
+    html! {
+        @if page.place.at.is_empty() {
+            span.live { "Live" }
+        } @else {
+            a.back href=(page.place.at(None).link()) { "Back to now" }
+        }
+        span.faint { (moment::length(extent.now.duration_since(extent.begins))) " ago" }
+        div.slider {
+            input name="slider" type="range" min="0" max=(POSITIONS) aria-label="Time"
+                value=(at.map_or(POSITIONS, position)) data-begins=(begins) data-now=(now);
+            svg viewBox="0 0 1000 1" preserveAspectRatio="none" {
+                @for gap in &extent.gaps {
+                    @let width = (position(gap.to) - position(gap.from)).max(2.0);
+                    rect x=(position(gap.from)) width=(width) height="1" { title { (gap.text()) } }
+                }
+            }
+        }
+        input name="at" value=(at.map_or_else(|| page.place.at.clone(), moment::show))
+            placeholder="2h ago, 14:30, …" aria-label="Time";
+        @for warning in extent.warnings(at.unwrap_or(extent.now)) { p.warning { (warning) } }
+    }
+}

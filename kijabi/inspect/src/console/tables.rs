@@ -1,0 +1,204 @@
+//! The tables of workloads, pods and nodes. What is in trouble comes first.
+
+use std::collections::HashMap;
+
+use futures::future::join_all;
+use kijabi_model::look::Look as _;
+use kijabi_model::pod_resources::amount;
+use maud::{Markup, html};
+
+use super::frame::{Page, badge, class};
+use super::item::Item;
+use super::lists::Items;
+use crate::limits;
+use crate::objects::Health;
+use crate::session::code_of;
+
+/// API version, plural and kind.
+type Kind = (&'static str, &'static str, &'static str);
+const KINDS: [Kind; 6] = [
+    ("apps/v1", "deployments", "Deployment"),
+    ("apps/v1", "statefulsets", "StatefulSet"),
+    ("apps/v1", "daemonsets", "DaemonSet"),
+    ("apps/v1", "replicasets", "ReplicaSet"),
+    ("batch/v1", "cronjobs", "CronJob"),
+    ("batch/v1", "jobs", "Job"),
+];
+
+/// A workload that no other one owns, with all pods below it.
+pub(super) struct Workload<'a> {
+    kind: Kind,
+    item: &'a Item,
+    pods: Vec<&'a Item>,
+}
+
+impl Workload<'_> {
+    /// Its own state, or that of a pod that is worse off.
+    pub(super) fn state(&self) -> (Health, &str) {
+        let own = (self.item.health, self.item.state.as_str());
+        let is_job = self.kind.0 == "batch/v1";
+        let worst =
+            self.pods.first().filter(|pod| pod.health < own.0 && pod.state != "Terminating");
+        worst
+            .filter(|_| !is_job || own.0 == Health::Good)
+            .map_or(own, |it| (it.health, it.state.as_str()))
+    }
+}
+
+/// The pods of the page's namespace, and its workloads of each kind that the user may list.
+pub(super) struct Running {
+    pub(super) pods: Items,
+    owners: Vec<(Kind, Items)>,
+}
+
+impl Running {
+    pub(super) async fn of(page: &Page<'_>) -> anyhow::Result<Self> {
+        let namespace = &page.place.namespace;
+        let lists = KINDS.map(|(version, plural, _)| page.list(version, namespace, plural));
+        let (pods, lists) = tokio::join!(page.list("v1", namespace, "pods"), join_all(lists));
+        let mut owners = Vec::new();
+        for (kind, list) in KINDS.into_iter().zip(lists) {
+            match list {
+                Err(error) if code_of(&error) == Some(403) => {}
+                list => owners.push((kind, list?)),
+            }
+        }
+        Ok(Self { pods: pods?, owners })
+    }
+
+    pub(super) fn workloads(&self) -> Vec<Workload<'_>> {
+        let all =
+            self.owners.iter().flat_map(|(kind, items)| items.iter().map(move |it| (*kind, &**it)));
+        let parents: HashMap<&str, &str> =
+            all.clone().map(|(_, it)| (it.uid(), &*it.owner)).collect();
+        let mut pods: HashMap<&str, Vec<&Item>> = HashMap::new();
+        for pod in &self.pods {
+            let above = parents.get(&*pod.owner).filter(|above| parents.contains_key(**above));
+            pods.entry(above.copied().unwrap_or(&pod.owner)).or_default().push(pod);
+        }
+        let mut found = Vec::new();
+        for (kind, item) in all.filter(|(_, item)| !parents.contains_key(&*item.owner)) {
+            let mut pods = pods.remove(item.uid()).unwrap_or_default();
+            pods.sort_by_key(|pod| pod.health);
+            found.push(Workload { kind, item, pods });
+        }
+        found.sort_by_key(|it| (it.state().0, it.item.namespace(), it.item.name()));
+        found
+    }
+}
+
+pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+    let running = Running::of(page).await?;
+    let mut rows = running.workloads();
+    rows.retain(|it| {
+        page.place.finds(&[it.item.name(), it.item.namespace(), it.kind.2, it.state().1])
+    });
+    let (rows, pager) = page.paged(&rows);
+    Ok(html! { section { h2 { "Workloads" } (workloads(page, rows)) (pager) } })
+}
+
+pub(super) fn workloads(page: &Page<'_>, rows: &[Workload<'_>]) -> Markup {
+    html! {
+        table {
+            thead { tr {
+                th { "Name" } th { "Namespace" } th { "State" } th.number { "Ready" } th { "Pods" }
+                th.number { "Restarts" } th.number { "Age" }
+            } }
+            tbody { @for row in rows {
+                @let item = row.item;
+                @let group = row.kind.0.trim_end_matches("/v1");
+                @let resource = format!("{}.{group}", row.kind.1);
+                tr {
+                    td {
+                        a href=(page.place.object(&resource, item.namespace(), item.name())) { (item.name()) }
+                        " " span.faint { (row.kind.2) }
+                    }
+                    td { (item.namespace()) }
+                    td { (badge(row.state().0, row.state().1)) }
+                    td.number { @if item.ready.1 > 0 { (item.ready.0) "/" (item.ready.1) } }
+                    td { div.cells {
+                        @for pod in row.pods.iter().take(limits::POD_CELLS) {
+                            a class=(class(pod.health)) title={ (pod.name()) ": " (pod.state) }
+                                href=(page.place.object("pods", pod.namespace(), pod.name())) {}
+                        }
+                        @if row.pods.len() > limits::POD_CELLS {
+                            span.faint { "+" (row.pods.len() - limits::POD_CELLS) }
+                        }
+                    } }
+                    td.number { (row.pods.iter().map(|pod| pod.restarts).sum::<i64>()) }
+                    td.number { (page.age(item.created)) }
+                }
+            } }
+        }
+    }
+}
+
+pub(super) async fn pods_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+    let mut rows = page.list("v1", &page.place.namespace, "pods").await?;
+    rows.retain(|it| page.place.finds(&[it.name(), it.namespace(), &it.node, &it.state]));
+    Ok(html! { section { h2 { "Pods" } (pods(page, rows)) } })
+}
+
+pub(super) fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
+    rows.sort_by_key(|pod| pod.health);
+    let (rows, pager) = page.paged(&rows);
+    html! {
+        table {
+            thead { tr {
+                th { "Name" } th { "Namespace" } th { "State" } th.number { "Ready" }
+                th.number { "Restarts" } th { "Node" } th.number { "Age" }
+            } }
+            tbody { @for pod in rows { tr {
+                td { a href=(page.place.object("pods", pod.namespace(), pod.name())) { (pod.name()) } }
+                td { (pod.namespace()) }
+                td { (badge(pod.health, &pod.state)) }
+                td.number { (pod.ready.0) "/" (pod.ready.1) }
+                td.number { (pod.restarts) }
+                td { @if !pod.node.is_empty() {
+                    a href=(page.place.object("nodes", "", &pod.node)) { (pod.node) }
+                } }
+                td.number { (page.age(pod.created)) }
+            } } }
+        }
+        (pager)
+    }
+}
+
+pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
+    let mut rows = page.list("v1", "", "nodes").await?;
+    rows.retain(|it| page.place.finds(&[it.name(), &it.state]));
+    rows.sort_by_key(|it| (it.health, !it.machine.as_ref().is_some_and(|it| it.is_master)));
+    let pods = page.list("v1", "", "pods").await.ok();
+    let mut counts: HashMap<&str, i64> = HashMap::new();
+    for pod in pods.iter().flatten().filter(|pod| pod.health != Health::Done) {
+        *counts.entry(&pod.node).or_default() += 1;
+    }
+    let (rows, pager) = page.paged(&rows);
+    Ok(html! { section {
+        h2 { "Nodes" }
+        table {
+            thead { tr {
+                th { "Name" } th { "State" } th { "Address" } th { "Pods" } th.number { "CPU" }
+                th.number { "Memory" } th { "Version" } th.number { "Age" }
+            } }
+            tbody { @for node in rows { @if let Some(machine) = &node.machine { tr {
+                @let units = |name: &str| amount(&machine.allocatable[name]).map_or(0, |it| it.units());
+                @let count = counts.get(node.name()).copied().unwrap_or(0);
+                td {
+                    a href=(page.place.object("nodes", "", node.name())) { (node.name()) }
+                    @if machine.is_master { " " span.faint { "control plane" } }
+                }
+                td { (badge(node.health, &node.state)) }
+                td { (machine.address) }
+                td { @if pods.is_some() {
+                    meter value=(count) max=(units("pods")) {} " " (count) "/" (units("pods"))
+                } }
+                td.number { (machine.allocatable.text("cpu")) }
+                td.number { (format!("{:.1} GiB", (units("memory") >> 20) as f64 / 1024.0)) }
+                td { (machine.version) }
+                td.number { (page.age(node.created)) }
+            } } } }
+        }
+        (pager)
+    } })
+}

@@ -1,0 +1,97 @@
+//! The difference between two states of an object, by lines of YAML.
+
+use kijabi_common::clock;
+use serde_json::Value;
+use similar::{Algorithm, DiffTag};
+
+use crate::limits;
+use crate::outline::{self, Line};
+use crate::terminal::{Screen, Tone};
+
+const CONTEXT_LINES: usize = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// Names the field at which a group of changed lines begins.
+    Place,
+    Same,
+    Removed,
+    Added,
+}
+
+impl Mark {
+    pub(crate) fn sign(self) -> &'static str {
+        match self {
+            Self::Place => "@ ",
+            Self::Same => "  ",
+            Self::Removed => "- ",
+            Self::Added => "+ ",
+        }
+    }
+}
+
+pub(crate) fn between(before: Option<&Value>, after: Option<&Value>) -> Vec<(Mark, String)> {
+    fn texts(lines: &[Line]) -> Vec<&str> {
+        lines.iter().map(|line| line.text.as_str()).collect()
+    }
+    let (old, new) = (outline::lines(before), outline::lines(after));
+    let deadline = Some((clock::now() + limits::DIFF_TIME).into_std());
+    let steps = similar::capture_diff_slices_deadline(
+        Algorithm::Myers,
+        &texts(&old),
+        &texts(&new),
+        deadline,
+    );
+    let mut rows = Vec::new();
+    for group in similar::group_diff_ops(steps, CONTEXT_LINES) {
+        let mut marked: Vec<(Mark, &Line)> = Vec::new();
+        for (tag, from, to) in group.iter().map(similar::DiffOp::as_tag_tuple) {
+            if tag == DiffTag::Equal {
+                marked.extend(old[from].iter().map(|line| (Mark::Same, line)));
+            } else {
+                marked.extend(old.get(from).into_iter().flatten().map(|it| (Mark::Removed, it)));
+                marked.extend(new.get(to).into_iter().flatten().map(|it| (Mark::Added, it)));
+            }
+        }
+        let first = marked.iter().find(|(mark, _)| *mark != Mark::Same);
+        let first = first.filter(|_| before.is_some() && after.is_some());
+        rows.extend(first.map(|(_, line)| (Mark::Place, line.field.to_string())));
+        rows.extend(marked.iter().map(|(mark, line)| (*mark, line.text.clone())));
+    }
+    rows
+}
+
+/// One line for each field that differs: `spec.replicas: 2 → 3`.
+pub(crate) fn fields(before: &Value, after: &Value) -> Vec<String> {
+    let values = |object: &Value| {
+        let mut values = std::collections::BTreeMap::<_, Vec<String>>::new();
+        for line in outline::lines(Some(object)) {
+            values.entry(line.field).or_default().extend(line.value);
+        }
+        values
+    };
+    let (old, new) = (values(before), values(after));
+    let show = |values: Option<&Vec<String>>| match values.map(|values| values.join(" ")) {
+        Some(text) if text.chars().count() > 60 => text.chars().take(60).chain(['…']).collect(),
+        text => text.unwrap_or_else(|| "(none)".to_owned()),
+    };
+    let all: std::collections::BTreeSet<_> = old.keys().chain(new.keys()).collect();
+    let sides = all.into_iter().map(|field| {
+        let [old, new] = [&old, &new].map(|side| side.get(field).filter(|it| !it.is_empty()));
+        (field, old, new)
+    });
+    let changed = sides.filter(|(_, old, new)| old != new);
+    changed.map(|(field, old, new)| format!("{field}: {} → {}", show(old), show(new))).collect()
+}
+
+pub(crate) fn print(screen: &mut Screen, rows: &[(Mark, String)]) {
+    for (mark, text) in rows {
+        let tone = match mark {
+            Mark::Place => Tone::Cyan,
+            Mark::Same => Tone::Faint,
+            Mark::Removed => Tone::Red,
+            Mark::Added => Tone::Green,
+        };
+        screen.line(tone, format!("  {}{text}", mark.sign()));
+    }
+}

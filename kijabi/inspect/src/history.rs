@@ -1,0 +1,129 @@
+//! `kijabi history`: changes with their authors and differences, and erasing an object's past.
+
+use anyhow::ensure;
+use http::Method;
+use serde_json::json;
+
+use crate::cli::History;
+use crate::past::{Change, Changes, Extent, Filter, Gap, Operation};
+use crate::resources::{Catalog, Target};
+use crate::session::{Session, with_query};
+use crate::terminal::{self, Screen, Tone};
+use crate::{diff, limits, moment};
+
+pub(crate) async fn run(args: History) -> anyhow::Result<()> {
+    let session = Session::open(&args.connection).await?;
+    let extent = Extent::of(&session).await?;
+    let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
+    let mut filter = Filter { namespace: namespace.to_owned(), ..Filter::default() };
+    if !args.words.is_empty() {
+        let target = Catalog::discover(&session).await?.target(namespace, &args.words)?;
+        if args.erase {
+            return erase(&session, &target, &args).await;
+        }
+        let is_ambiguous = target.resource.namespaced && args.all_namespaces;
+        ensure!(target.name.is_empty() || !is_ambiguous, "a name cannot be used with -A");
+        filter = Filter::of(&target);
+    }
+    if let Some(text) = &args.since {
+        filter.since = Some(extent.not_ahead(extent.parse(text)?)?.max(extent.begins));
+    }
+    if let Some(text) = &args.until {
+        filter.until = Some(extent.not_too_early(extent.parse(text)?)?.min(extent.now));
+    }
+    filter.without_objects = args.brief;
+    let (since, until) =
+        (filter.since.unwrap_or(extent.begins), filter.until.unwrap_or(extent.now));
+    ensure!(since <= until, "--since is later than --until");
+
+    let is_shown = |change: &Change| {
+        (args.all || is_news(change, &filter)) && (!args.deleted || change.is_deletion())
+    };
+    let (mut changes, mut shown) = (Changes::new(&session, filter.clone()), Vec::new());
+    while shown.len() < usize::from(args.limit)
+        && let Some(change) = changes.find(is_shown).await?
+    {
+        shown.push(change);
+    }
+    shown.reverse();
+    changes.budget = changes.budget.min(limits::CHANGES_PAGE);
+    let has_more = changes.find(is_shown).await?.is_some() || changes.has_more();
+    let oldest = shown.first().filter(|_| has_more).map_or(since, |change| change.time);
+    let gaps = extent.gaps_in(oldest, until);
+    if args.display.is_json() {
+        let begins = extent.begins;
+        let all = json!({"items": shown, "more": has_more, "begins": begins, "gaps": gaps});
+        return terminal::print_json(&all);
+    }
+    print(&args, &shown, gaps, !filter.name.is_empty())?;
+    if has_more {
+        terminal::remark("There may be older changes: use --limit or --until.");
+    } else if shown.is_empty() {
+        terminal::remark(&format!("No changes found that you may see; {}.", extent.text()));
+    }
+    if let Some(stop) = extent.stop() {
+        terminal::remark(&stop);
+    }
+    Ok(())
+}
+
+/// Whether a change is shown by default: status and Events would bury the rest.
+pub(crate) fn is_news(change: &Change, filter: &Filter) -> bool {
+    !change.is_status() && (change.kind != "Event" || !filter.resource.is_empty())
+}
+
+/// The difference; of a creation or deletion only if whole objects are wanted.
+pub(crate) fn difference(change: &Change, whole: bool) -> Vec<(diff::Mark, String)> {
+    if whole || change.operation == Operation::Updated {
+        diff::between(change.before.as_ref(), change.after.as_ref())
+    } else {
+        Vec::new()
+    }
+}
+
+fn print(args: &History, changes: &[Change], gaps: Vec<Gap>, whole: bool) -> anyhow::Result<()> {
+    let mut screen = Screen::new(&args.display);
+    let mut gaps = gaps.into_iter().peekable();
+    for change in changes {
+        while let Some(gap) = gaps.next_if(|gap| gap.from < change.time) {
+            screen.line(Tone::Yellow, gap.text());
+        }
+        let tone = match change.operation {
+            Operation::Created => Tone::Green,
+            _ if change.is_deletion() => Tone::Red,
+            _ => Tone::Yellow,
+        };
+        screen.put(Tone::Faint, moment::show(change.time) + "  ");
+        if args.all_namespaces && !change.namespace.is_empty() {
+            screen.put(Tone::Plain, format!("{} ", change.namespace));
+        }
+        screen.put(Tone::Bold, change.object() + " ").put(tone, change.action());
+        screen.put(Tone::Bold, change.by());
+        if !change.means().is_empty() {
+            screen.put(Tone::Faint, format!(" ({})", change.means()));
+        }
+        screen.end();
+        if let Some(gap) = change.gap() {
+            screen.line(Tone::Yellow, format!("  {gap}"));
+        }
+        diff::print(&mut screen, &difference(change, whole));
+        screen.flush()?;
+    }
+    for gap in gaps {
+        screen.line(Tone::Yellow, gap.text());
+    }
+    screen.flush()
+}
+
+async fn erase(session: &Session, target: &Target, args: &History) -> anyhow::Result<()> {
+    ensure!(!target.name.is_empty(), "--erase takes one object, such as {target}NAME");
+    if !args.yes {
+        terminal::confirm(&format!("Erase the past of {} for good?", target.in_full()))?;
+    }
+    let path = with_query("/history/changes", &Filter::of(target).selection());
+    session.write(Method::DELETE, &path, None).await?;
+    if args.display.is_json() {
+        return terminal::print_json(&json!({"erased": target.to_string()}));
+    }
+    terminal::print_line(&format!("The past of {} is erased.", target.in_full()))
+}

@@ -1,0 +1,61 @@
+//! The commands that show what a cluster does and did.
+//!
+//! All are ordinary clients of the Kubernetes API and of the history's endpoints, with the rights of
+//! the user's kubeconfig. Objects are plain JSON, so that custom resources need no code of their own.
+//! Whatever comes from the cluster is untrusted text: it is printed only through `terminal::Screen`.
+
+mod at;
+mod blame;
+mod cli;
+mod console;
+mod diff;
+mod history;
+mod kubeconfig;
+mod limits;
+mod moment;
+mod objects;
+mod outline;
+mod past;
+mod resources;
+mod session;
+mod terminal;
+mod trace;
+mod undo;
+mod why;
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow};
+use clap::{Parser as _, Subcommand as _};
+
+pub use self::cli::Command;
+
+/// Runs a command to its end.
+pub fn run(command: Command) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
+    let result = runtime.block_on(async {
+        match command {
+            Command::History(args) => history::run(args).await,
+            Command::Blame(args) => blame::run(args).await,
+            Command::At(args) => at::run(args).await,
+            Command::Undo(args) => undo::run(args).await,
+            Command::Trace(args) => trace::run(args).await,
+            Command::Why(args) => why::run(args).await,
+            Command::Console(args) => console::run(args).await,
+        }
+    });
+    runtime.shutdown_background();
+    result.map_err(|error| anyhow!(terminal::visible(&format!("{error:#}")).into_owned()))
+}
+
+/// The command that is meant if the program's name is that of a kubectl plug-in, such as `kubectl-why`.
+pub fn plug_in(program: &Path, arguments: &[OsString]) -> Option<Command> {
+    let name = program.file_name()?.to_str()?.strip_prefix("kubectl-")?;
+    let all = ["kubectl", name].map(OsString::from).into_iter().chain(arguments.iter().cloned());
+    Command::has_subcommand(name).then(|| cli::PlugIn::parse_from(all).command)
+}

@@ -1,0 +1,159 @@
+//! What several commands read from objects: owners, conditions, events, and the state of a pod.
+
+use jiff::Timestamp;
+use kijabi_model::look::Look as _;
+use kijabi_model::selector::LabelSelector;
+use serde_json::Value;
+
+use crate::resources::Target;
+use crate::session::{Session, core_path};
+
+/// Worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    Bad,
+    Waiting,
+    Good,
+    Done,
+}
+
+pub(crate) fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+    object["metadata"].text(field)
+}
+
+pub(crate) fn time(value: &Value) -> Option<Timestamp> {
+    value.as_str()?.parse().ok()
+}
+
+pub(crate) fn is_terminating(object: &Value) -> bool {
+    object["metadata"].has("deletionTimestamp")
+}
+
+/// The reference to the object's controller.
+pub(crate) fn controller(object: &Value) -> Option<&Value> {
+    object["metadata"].list("ownerReferences").iter().find(|owner| owner.flag("controller"))
+}
+
+/// `replicaset/web-5d4f` of a reference.
+pub(crate) fn referred(reference: &Value) -> String {
+    format!("{}/{}", reference.text("kind").to_lowercase(), reference.text("name"))
+}
+
+/// The condition of this type in a status, if its own status is `is`.
+pub(crate) fn condition<'a>(status: &'a Value, kind: &str, is: &str) -> Option<&'a Value> {
+    status.list("conditions").iter().find(|it| it.text("type") == kind && it.text("status") == is)
+}
+
+/// `Reason: message` of a condition, an event or a container's state.
+pub(crate) fn reason(of: &Value) -> String {
+    let parts = [of.text("reason"), of.text("message").trim()];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+/// The statuses of a pod's init containers, then those of the others.
+pub(crate) fn container_statuses(status: &Value) -> impl Iterator<Item = &Value> {
+    status.list("initContainerStatuses").iter().chain(status.list("containerStatuses"))
+}
+
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    pod["spec"].list("containers").iter().chain(pod["spec"].list("initContainers"))
+}
+
+/// How a container ended, from its `terminated` state.
+pub(crate) fn ending(ended: &Value) -> String {
+    let code = ended.int("exitCode");
+    let how = match (ended.text("reason"), code) {
+        ("OOMKilled", _) => "ran out of memory and was killed (OOMKilled)".to_owned(),
+        (_, 137) => "was killed (exit code 137)".to_owned(),
+        ("Completed" | "Error" | "", _) => format!("exited with code {code}"),
+        (reason, _) => format!("ended with {reason} (exit code {code})"),
+    };
+    match ended.text("message").trim().lines().next_back() {
+        Some(message) => format!("{how}: {message}"),
+        None => how,
+    }
+}
+
+/// A pod's state in one word, much as kubectl shows it.
+pub(crate) fn pod_state(status: &Value, is_terminating: bool) -> (&str, Health) {
+    let mut waits = container_statuses(status).map(|it| it["state"]["waiting"].text("reason"));
+    let stuck = waits.find(|reason| !["", "ContainerCreating", "PodInitializing"].contains(reason));
+    let mut ends = container_statuses(status).map(|it| &it["state"]["terminated"]);
+    let failed = ends.find(|ended| ended.int("exitCode") != 0).map(|ended| ended.text("reason"));
+    let unscheduled = condition(status, "PodScheduled", "False").map(|it| it.text("reason"));
+    match (status.text("phase"), stuck.or(failed), unscheduled) {
+        _ if is_terminating => ("Terminating", Health::Waiting),
+        ("Succeeded", ..) => ("Completed", Health::Done),
+        ("Failed", ..) => (status["reason"].as_str().or(failed).unwrap_or("Failed"), Health::Bad),
+        _ if condition(status, "Ready", "True").is_some() => ("Running", Health::Good),
+        (_, Some(reason), _) | (.., Some(reason @ "Unschedulable")) => (reason, Health::Bad),
+        (.., Some(reason)) => (reason, Health::Waiting),
+        ("Running", ..) => ("NotReady", Health::Waiting),
+        _ if status.has("containerStatuses") => ("Starting", Health::Waiting),
+        _ => ("Pending", Health::Waiting),
+    }
+}
+
+pub(crate) fn state_of(pod: &Value) -> (&str, Health) {
+    pod_state(&pod["status"], is_terminating(pod))
+}
+
+/// When an event last happened.
+pub(crate) fn event_time(event: &Value) -> Option<Timestamp> {
+    let places = ["/series/lastObservedTime", "/lastTimestamp", "/eventTime"];
+    let own = places.iter().find_map(|place| time(event.pointer(place)?));
+    own.or_else(|| time(&event["metadata"]["creationTimestamp"]))
+}
+
+/// An object's events, oldest first; none if the user may not list them.
+pub(crate) async fn events(session: &Session, object: &Value) -> Vec<Value> {
+    let path = core_path(meta(object, "namespace"), "events", "");
+    let selector = format!("involvedObject.uid={}", meta(object, "uid"));
+    let mut events = session.list(&path, &[("fieldSelector", &selector)]).await.unwrap_or_default();
+    events.sort_by_cached_key(event_time);
+    events
+}
+
+/// The pods of a workload or Service, or those that use a claim.
+pub(crate) async fn pods_of(
+    session: &Session,
+    target: &Target,
+    object: &Value,
+) -> anyhow::Result<Vec<Value>> {
+    let path = core_path(&target.namespace, "pods", "");
+    if target.is("persistentvolumeclaims") {
+        let mut pods = session.list(&path, &[]).await?;
+        pods.retain(|pod| claims_of(pod).contains(&target.name));
+        return Ok(pods);
+    }
+    let selector = match &object["spec"]["selector"] {
+        labels if target.resource.group.is_empty() => LabelSelector::from_labels(Some(labels)),
+        selector => {
+            LabelSelector::from_object(Some(selector)).unwrap_or_else(|_| LabelSelector::nothing())
+        }
+    };
+    if selector == LabelSelector::nothing() || selector.is_everything() {
+        return Ok(Vec::new());
+    }
+    session.list(&path, &[("labelSelector", &selector.to_string())]).await
+}
+
+/// The names of the claims that a pod mounts.
+pub(crate) fn claims_of(pod: &Value) -> Vec<String> {
+    let claim = |volume: &Value| match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(name) => Some(name.to_owned()),
+        None => volume
+            .has("ephemeral")
+            .then(|| format!("{}-{}", meta(pod, "name"), volume.text("name"))),
+    };
+    pod["spec"].list("volumes").iter().filter_map(claim).collect()
+}
+
+/// `a, b, c and 4 more`.
+pub(crate) fn some_of(names: &[impl AsRef<str>]) -> String {
+    let shown = names.iter().take(3).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(3) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}

@@ -1,0 +1,265 @@
+//! The history's endpoints: how far it reaches, and its changes.
+
+use anyhow::{Context as _, ensure};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::resources::Target;
+use crate::session::{Session, code_of, with_query};
+use crate::{limits, moment};
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Gap {
+    pub(crate) from: Timestamp,
+    pub(crate) to: Timestamp,
+}
+
+impl Gap {
+    pub(crate) fn text(&self) -> String {
+        let (from, to) = (moment::show(self.from), moment::show(self.to));
+        format!("gap: changes from {from} to {to} are not in the history")
+    }
+}
+
+/// What the history covers.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Extent {
+    pub(crate) begins: Timestamp,
+    /// By the server's clock.
+    pub(crate) now: Timestamp,
+    #[serde(default)]
+    pub(crate) gaps: Vec<Gap>,
+    #[serde(default)]
+    pub(crate) bytes: u64,
+    #[serde(default)]
+    pub(crate) budget_bytes: u64,
+    pub(crate) stopped: Option<String>,
+}
+
+impl Extent {
+    pub(crate) async fn of(session: &Session) -> anyhow::Result<Self> {
+        match session.read("/history").await {
+            Err(error) if matches!(code_of(&error), Some(403 | 404)) => {
+                Err(error.context(format!("{} serves no history", session.server)))
+            }
+            found => found,
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let (begins, now) = (moment::show_zoned(self.begins), moment::show_zoned(self.now));
+        format!("the history reaches from {begins} to {now}")
+    }
+
+    /// The time that a user means; "ago" counts from the server's clock.
+    pub(crate) fn parse(&self, text: &str) -> anyhow::Result<Timestamp> {
+        moment::parse(text, &moment::local(self.now)).with_context(|| self.text())
+    }
+
+    pub(crate) fn not_ahead(&self, time: Timestamp) -> anyhow::Result<Timestamp> {
+        ensure!(time <= self.now, "{} is in the future: {}", moment::show(time), self.text());
+        Ok(time)
+    }
+
+    pub(crate) fn not_too_early(&self, time: Timestamp) -> anyhow::Result<Timestamp> {
+        ensure!(time >= self.begins, "{} is too early: {}", moment::show(time), self.text());
+        Ok(time)
+    }
+
+    /// A time that the history covers.
+    pub(crate) fn moment(&self, text: &str) -> anyhow::Result<Timestamp> {
+        self.not_too_early(self.not_ahead(self.parse(text)?)?)
+    }
+
+    /// The gaps that overlap a span of time.
+    pub(crate) fn gaps_in(&self, from: Timestamp, to: Timestamp) -> Vec<Gap> {
+        self.gaps.iter().filter(|gap| gap.from < to && gap.to > from).copied().collect()
+    }
+
+    /// What to know before trusting the state at this time.
+    pub(crate) fn warnings(&self, time: Timestamp) -> Vec<String> {
+        self.gaps_in(time, time).iter().map(Gap::text).chain(self.stop()).collect()
+    }
+
+    pub(crate) fn stop(&self) -> Option<String> {
+        self.stopped.as_ref().map(|reason| format!("the history has stopped: {reason}"))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Operation {
+    Created,
+    Updated,
+    Deleted,
+    Erased,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Change {
+    pub(crate) time: Timestamp,
+    #[serde(default)]
+    pub(crate) resource_version: String,
+    pub(crate) resource: String,
+    #[serde(default)]
+    pub(crate) api_version: String,
+    #[serde(default)]
+    pub(crate) kind: String,
+    #[serde(default)]
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) operation: Operation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) missing_since: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) verb: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) subresource: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) client: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) user: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) before: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<Value>,
+}
+
+impl Change {
+    /// `deployment/web`.
+    pub(crate) fn object(&self) -> String {
+        let kind = if self.kind.is_empty() { &self.resource } else { &self.kind };
+        format!("{}/{}", kind.to_lowercase(), self.name)
+    }
+
+    /// Whether someone asked for the object's deletion, which finalizers or a grace period may delay.
+    pub(crate) fn asks_deletion(&self) -> bool {
+        self.verb.starts_with("delete") || self.subresource == "eviction"
+    }
+
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.operation == Operation::Deleted || self.asks_deletion()
+    }
+
+    pub(crate) fn is_status(&self) -> bool {
+        self.operation == Operation::Updated && self.subresource == "status"
+    }
+
+    pub(crate) fn action(&self) -> &'static str {
+        match self.operation {
+            Operation::Created => "created",
+            Operation::Updated if self.asks_deletion() => "deletion requested",
+            Operation::Updated => "updated",
+            Operation::Deleted => "deleted",
+            Operation::Erased => "past erased",
+        }
+    }
+
+    /// ` by alice`; empty if the author is unknown, or may not be seen.
+    pub(crate) fn by(&self) -> String {
+        if self.user.is_empty() { String::new() } else { format!(" by {}", self.user) }
+    }
+
+    /// `patch scale, kubectl/v1.34.3`.
+    pub(crate) fn means(&self) -> String {
+        let request = format!("{} {}", self.verb, self.subresource);
+        let parts = [request.trim(), &self.client];
+        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
+    }
+
+    pub(crate) fn gap(&self) -> Option<String> {
+        let since = moment::show(self.missing_since?);
+        Some(format!(
+            "gap: this is the sum of all changes since {since}; their authors are unknown"
+        ))
+    }
+}
+
+/// Which changes to read; an empty text selects all.
+#[derive(Clone, Default)]
+pub(crate) struct Filter {
+    pub(crate) namespace: String,
+    pub(crate) resource: String,
+    pub(crate) name: String,
+    pub(crate) since: Option<Timestamp>,
+    pub(crate) until: Option<Timestamp>,
+    pub(crate) without_objects: bool,
+}
+
+impl Filter {
+    pub(crate) fn of(target: &Target) -> Self {
+        let (namespace, name) = (target.namespace.clone(), target.name.clone());
+        Self { namespace, resource: target.resource.id(), name, ..Self::default() }
+    }
+
+    pub(crate) fn selection(&self) -> [(&'static str, &str); 3] {
+        [("namespace", &self.namespace), ("resource", &self.resource), ("name", &self.name)]
+    }
+}
+
+#[derive(Deserialize)]
+struct Page {
+    items: Vec<Change>,
+    #[serde(default, rename = "continue")]
+    next: String,
+}
+
+/// Reads changes page by page, newest first, up to the session's moment.
+pub(crate) struct Changes<'a> {
+    session: &'a Session,
+    filter: Filter,
+    page: std::vec::IntoIter<Change>,
+    /// The token of the next page, empty for the first; none after the last.
+    next: Option<String>,
+    /// How many more may be asked for.
+    pub(crate) budget: usize,
+}
+
+impl<'a> Changes<'a> {
+    pub(crate) fn new(session: &'a Session, filter: Filter) -> Self {
+        let (page, next) = (Vec::new().into_iter(), Some(String::new()));
+        Self { session, filter, page, next, budget: limits::CHANGES_READ }
+    }
+
+    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Change>> {
+        while self.page.len() == 0 && self.budget > 0 {
+            let Some(token) = &self.next else { break };
+            let stamp =
+                |time: Option<Timestamp>| time.map_or(String::new(), |it| format!("{it:.3}"));
+            let (since, until) =
+                (stamp(self.filter.since), stamp(self.filter.until.or(self.session.at)));
+            let limit = limits::CHANGES_PAGE.to_string();
+            let objects = if self.filter.without_objects { "" } else { "true" };
+            let mut parameters = self.filter.selection().to_vec();
+            parameters.extend([("since", &*since), ("until", &*until), ("limit", &*limit)]);
+            parameters.extend([("objects", objects), ("continue", token.as_str())]);
+            let page: Page =
+                self.session.read(&with_query("/history/changes", &parameters)).await?;
+            self.budget = self.budget.saturating_sub(limits::CHANGES_PAGE);
+            self.next = Some(page.next).filter(|token| !token.is_empty());
+            self.page = page.items.into_iter();
+        }
+        Ok(self.page.next())
+    }
+
+    /// The next change of which `holds` is true.
+    pub(crate) async fn find(
+        &mut self,
+        holds: impl Fn(&Change) -> bool,
+    ) -> anyhow::Result<Option<Change>> {
+        while let Some(change) = self.next().await? {
+            if holds(&change) {
+                return Ok(Some(change));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether there are older changes that were not read.
+    pub(crate) fn has_more(&self) -> bool {
+        self.page.len() > 0 || self.next.is_some()
+    }
+}

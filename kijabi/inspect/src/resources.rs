@@ -1,0 +1,185 @@
+//! The cluster's resources by discovery, and objects named as for kubectl.
+
+use std::fmt;
+
+use anyhow::{Context as _, bail, ensure};
+use kijabi_model::look::Look as _;
+use serde_json::Value;
+
+use crate::cli::Subject;
+use crate::session::{Session, api_path};
+
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Resource {
+    pub(crate) group: String,
+    pub(crate) api_version: String,
+    pub(crate) plural: String,
+    pub(crate) kind: String,
+    pub(crate) namespaced: bool,
+    /// Whether its objects can be listed, watched and created, unlike reviews and metrics.
+    pub(crate) is_stored: bool,
+    /// In lower case: plural, singular, kind and short names.
+    names: Vec<String>,
+}
+
+impl Resource {
+    /// As the history names it: `deployments.apps`.
+    pub(crate) fn id(&self) -> String {
+        format!("{}.{}", self.plural, self.group).trim_end_matches('.').to_owned()
+    }
+
+    /// Whether `word` is NAME, NAME.GROUP or NAME.VERSION.GROUP of it. A group may be cut short.
+    fn answers_to(&self, word: &str) -> bool {
+        let (name, rest) = word.split_once('.').unwrap_or((word, ""));
+        let version = self.api_version.rsplit('/').next().unwrap_or_default();
+        let is_group = |full: &str| format!("{full}.").starts_with(&format!("{rest}."));
+        self.names.iter().any(|own| own == name)
+            && (rest.is_empty()
+                || is_group(&self.group)
+                || is_group(&format!("{version}.{}", self.group)))
+    }
+
+    /// One of its objects or, with an empty name, all of them.
+    pub(crate) fn target(&self, namespace: &str, name: &str) -> Target {
+        let namespace = if self.namespaced { namespace } else { "" };
+        Target { resource: self.clone(), namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+/// An object or a collection.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) resource: Resource,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl Target {
+    pub(crate) fn path(&self) -> String {
+        api_path(&self.resource.api_version, &self.namespace, &self.resource.plural, &self.name)
+    }
+
+    pub(crate) fn collection(&self) -> String {
+        api_path(&self.resource.api_version, &self.namespace, &self.resource.plural, "")
+    }
+
+    pub(crate) fn is(&self, id: &str) -> bool {
+        self.resource.id() == id
+    }
+
+    /// As the arguments of a command.
+    pub(crate) fn arguments(&self) -> String {
+        match self.namespace.as_str() {
+            "" => self.to_string(),
+            namespace => format!("{self} -n {namespace}"),
+        }
+    }
+
+    /// For messages.
+    pub(crate) fn in_full(&self) -> String {
+        match self.namespace.as_str() {
+            "" => self.to_string(),
+            namespace => format!("{self} in namespace {namespace}"),
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.resource.kind.to_lowercase(), self.name)
+    }
+}
+
+/// All resources in every version, in the server's order of preference.
+pub(crate) struct Catalog(Vec<Resource>);
+
+impl Catalog {
+    pub(crate) async fn discover(session: &Session) -> anyhow::Result<Self> {
+        let (core, others) =
+            tokio::join!(session.bytes("/api", AGGREGATED), session.bytes("/apis", AGGREGATED));
+        let mut all = Vec::new();
+        for body in [core?, others?] {
+            let list: Value = serde_json::from_slice(&body).unwrap_or_default();
+            ensure!(
+                list.text("kind") == "APIGroupDiscoveryList",
+                "{} is not an API server of Kubernetes 1.30 or later",
+                session.server
+            );
+            for group in list.list("items") {
+                for version in group.list("versions") {
+                    let group = group["metadata"].text("name");
+                    let entries = version.list("resources").iter();
+                    all.extend(entries.map(|it| resource(group, version.text("version"), it)));
+                }
+            }
+        }
+        Ok(Self(all))
+    }
+
+    pub(crate) fn named(&self, word: &str) -> anyhow::Result<&Resource> {
+        let lower = word.to_lowercase();
+        let found = self.0.iter().find(|resource| resource.answers_to(&lower));
+        found.with_context(|| format!("the server doesn't have a resource type {word:?}"))
+    }
+
+    /// What an owner reference points at.
+    pub(crate) fn owner(&self, namespace: &str, reference: &Value) -> Option<Target> {
+        let group = reference.text("apiVersion").split_once('/').map_or("", |(group, _)| group);
+        let is_it = |it: &&Resource| it.group == group && it.kind == reference.text("kind");
+        Some(self.0.iter().find(is_it)?.target(namespace, reference.text("name")))
+    }
+
+    /// The same object in another version of its API.
+    pub(crate) fn in_version(&self, target: &Target, api_version: &str) -> anyhow::Result<Target> {
+        let is_it = |it: &&Resource| it.api_version == api_version && target.is(&it.id());
+        let found = self.0.iter().find(is_it);
+        let found =
+            found.with_context(|| format!("{api_version:?} is no longer served: use --to"))?;
+        Ok(found.target(&target.namespace, &target.name))
+    }
+
+    /// Each resource whose objects are stored in namespaces, once.
+    pub(crate) fn in_namespaces(&self) -> Vec<&Resource> {
+        let mut seen = std::collections::BTreeSet::new();
+        self.0.iter().filter(|it| it.namespaced && it.is_stored && seen.insert(it.id())).collect()
+    }
+
+    /// Reads `TYPE`, `TYPE/NAME` or `TYPE NAME`.
+    pub(crate) fn target(&self, namespace: &str, words: &[String]) -> anyhow::Result<Target> {
+        let (word, name) = match words {
+            [one] if !one.ends_with('/') => one.split_once('/').unwrap_or((one, "")),
+            [word, name] if !word.contains('/') && !name.is_empty() => (&**word, &**name),
+            _ => bail!("expected TYPE/NAME or TYPE NAME, not {:?}", words.join(" ")),
+        };
+        ensure!(!name.contains('/') && name != "." && name != "..", "{name:?} is not a name");
+        Ok(self.named(word)?.target(namespace, name))
+    }
+}
+
+fn resource(group: &str, version: &str, entry: &Value) -> Resource {
+    let (plural, kind) = (entry.text("resource"), entry["responseKind"].text("kind"));
+    let short = entry.list("shortNames").iter().filter_map(Value::as_str);
+    let names = [plural, entry.text("singularResource"), kind].into_iter().chain(short);
+    let can = |verb: &str| entry.list("verbs").iter().any(|own| own == verb);
+    Resource {
+        group: group.to_owned(),
+        api_version: format!("{group}/{version}").trim_start_matches('/').to_owned(),
+        plural: plural.to_owned(),
+        kind: kind.to_owned(),
+        namespaced: entry.text("scope") == "Namespaced",
+        is_stored: can("list") && can("watch") && can("create"),
+        names: names.filter(|name| !name.is_empty()).map(str::to_lowercase).collect(),
+    }
+}
+
+/// Connects, and finds the one object that a command is about.
+pub(crate) async fn open(subject: &Subject) -> anyhow::Result<(Session, Catalog, Target)> {
+    let session = Session::open(&subject.connection).await?;
+    let catalog = Catalog::discover(&session).await?;
+    let target = catalog.target(&session.namespace, &subject.words);
+    let target = target.context("name an object as TYPE/NAME, such as pod/web")?;
+    ensure!(!target.name.is_empty(), "name one object, such as {target}NAME");
+    Ok((session, catalog, target))
+}

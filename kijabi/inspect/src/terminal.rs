@@ -1,0 +1,127 @@
+//! Output for a terminal. Control characters in what is printed are shown, never obeyed.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
+
+use anyhow::{Context as _, bail};
+use clap::ColorChoice;
+use serde::Serialize;
+
+use crate::cli::Display;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Tone {
+    Plain = 0,
+    Bold = 1,
+    Faint = 2,
+    Red = 31,
+    Green = 32,
+    Yellow = 33,
+    Cyan = 36,
+}
+
+/// Whether a character moves the cursor, starts an escape sequence, or reorders the text after it.
+fn is_active(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The text with such characters written as JSON writes them, except for those in `kept`.
+pub(crate) fn visible_but<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    let is_escaped = |char: char| is_active(char) && !kept.contains(&char);
+    if !text.contains(is_escaped) {
+        return text.into();
+    }
+    let mut shown = String::with_capacity(text.len());
+    for char in text.chars() {
+        match char {
+            _ if !is_escaped(char) => shown.push(char),
+            '\n' => shown.push_str("\\n"),
+            _ => _ = write!(shown, "\\u{:04x}", u32::from(char)),
+        }
+    }
+    shown.into()
+}
+
+/// The text as one harmless line.
+pub(crate) fn visible(text: &str) -> Cow<'_, str> {
+    visible_but(text, &['\t'])
+}
+
+/// Text for standard output, collected until [`Screen::flush`].
+pub(crate) struct Screen {
+    has_colour: bool,
+    text: String,
+}
+
+impl Screen {
+    pub(crate) fn new(display: &Display) -> Self {
+        let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+            || std::env::var_os("TERM").is_some_and(|value| value == "dumb");
+        let has_colour = match display.color {
+            ColorChoice::Auto => io::stdout().is_terminal() && !is_unwanted,
+            choice => choice == ColorChoice::Always,
+        };
+        Self { has_colour, text: String::new() }
+    }
+
+    pub(crate) fn put(&mut self, tone: Tone, text: impl AsRef<str>) -> &mut Self {
+        let text = visible(text.as_ref());
+        if self.has_colour && !matches!(tone, Tone::Plain) {
+            _ = write!(self.text, "\x1b[{}m{text}\x1b[0m", tone as u8);
+        } else {
+            self.text.push_str(&text);
+        }
+        self
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.text.truncate(self.text.trim_end_matches(' ').len());
+        self.text.push('\n');
+    }
+
+    pub(crate) fn line(&mut self, tone: Tone, text: impl AsRef<str>) {
+        self.put(tone, text).end();
+    }
+
+    pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
+        print(&std::mem::take(&mut self.text))
+    }
+}
+
+fn print(text: &str) -> anyhow::Result<()> {
+    match io::stdout().write_all(text.as_bytes()) {
+        // `| head` has seen enough.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("cannot write to standard output"),
+    }
+}
+
+pub(crate) fn print_line(text: &str) -> anyhow::Result<()> {
+    print(&format!("{}\n", visible(text)))
+}
+
+pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
+    print(&format!("{}\n", visible_but(&serde_json::to_string_pretty(value)?, &['\n'])))
+}
+
+/// A remark on standard error.
+pub(crate) fn remark(text: &str) {
+    eprintln!("{}", visible(text));
+}
+
+/// Asks, and fails unless the answer is yes.
+pub(crate) fn confirm(question: &str) -> anyhow::Result<()> {
+    eprint!("{} [y/N] ", visible(question));
+    let mut answer = String::new();
+    let read = io::stdin().lock().take(64).read_line(&mut answer);
+    read.context("cannot read the answer")?;
+    if !io::stdin().is_terminal() {
+        eprintln!();
+    }
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ if answer.is_empty() => bail!("nothing was changed: there was no answer; use --yes"),
+        _ => bail!("nothing was changed"),
+    }
+}

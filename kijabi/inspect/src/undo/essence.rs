@@ -1,0 +1,158 @@
+//! What of an object a user wrote, and so what `undo` writes back. Pure.
+
+use kijabi_model::look::Look as _;
+use serde_json::{Map, Value};
+
+use crate::objects::{self, meta};
+use crate::outline::{remove, remove_if_empty};
+use crate::past::{Change, Operation};
+
+/// Beginnings of the annotations in which controllers keep their state.
+const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
+    "deployment.kubernetes.io/",
+    "deprecated.daemonset.template.generation",
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.kubernetes.io/",
+    "volume.beta.kubernetes.io/storage-provisioner",
+    "endpoints.kubernetes.io/",
+    "node.alpha.kubernetes.io/",
+    kijabi_client::ANNOUNCED_BY,
+];
+const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+
+fn is_controllers(annotation: &str) -> bool {
+    CONTROLLERS_ANNOTATIONS.iter().any(|start| annotation.starts_with(start))
+}
+
+/// The object without its status, its identity and what controllers noted in it.
+pub(crate) fn essence(object: &Value) -> Value {
+    let mut object = object.clone();
+    remove(&mut object, "", &["status"]);
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        let kept = ["name", "namespace", "labels", "annotations"];
+        metadata.retain(|key, _| kept.contains(&key.as_str()));
+    }
+    if let Some(all) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        all.retain(|key, _| !is_controllers(key));
+    }
+    remove_if_empty(&mut object, "/metadata", "annotations");
+    match built_in_kind(&object).as_str() {
+        "Pod" => remove(&mut object, "/spec", &["nodeName", "ephemeralContainers"]),
+        "PersistentVolumeClaim" => remove(&mut object, "/spec", &["volumeName"]),
+        "PersistentVolume" => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        "Namespace" => remove(&mut object, "", &["spec"]),
+        _ => {}
+    }
+    object
+}
+
+/// The kind, unless it is a custom resource's that happens to have the same name.
+fn built_in_kind(object: &Value) -> String {
+    let is_built_in = matches!(object.text("apiVersion"), "v1" | "batch/v1");
+    if is_built_in { object.text("kind").to_owned() } else { String::new() }
+}
+
+/// Whether a change altered what users write.
+pub(crate) fn is_edit(change: &Change) -> bool {
+    match (&change.before, &change.after) {
+        (Some(before), Some(after)) => !change.is_status() && essence(before) != essence(after),
+        _ => false,
+    }
+}
+
+/// Whether a change deleted an object that was not yet being deleted, or marked it for that.
+pub(crate) fn begins_deletion(change: &Change) -> bool {
+    let ends = change.operation == Operation::Deleted
+        || change.after.as_ref().is_some_and(objects::is_terminating);
+    ends && !change.before.as_ref().is_some_and(objects::is_terminating)
+}
+
+/// What to send so that `current` becomes as `earlier` was.
+pub(super) fn update(current: &Value, earlier: &Value) -> Value {
+    let wanted = essence(earlier);
+    let mut annotations = Map::new();
+    let noted = current["metadata"].entries("annotations").into_iter();
+    let noted = noted.filter(|(key, _)| is_controllers(key));
+    for (key, value) in noted.chain(wanted["metadata"].entries("annotations")) {
+        annotations.insert(key.to_owned(), value.clone());
+    }
+    let mut metadata = current["metadata"].clone();
+    metadata["labels"] = wanted["metadata"]["labels"].clone();
+    metadata["annotations"] = annotations.into();
+    let mut object = wanted;
+    object["metadata"] = metadata;
+    remove(&mut object, "/metadata", &["managedFields"]);
+    remove_if_empty(&mut object, "/metadata", "labels");
+    remove_if_empty(&mut object, "/metadata", "annotations");
+    // What the cluster assigned to this object stays.
+    let assigned: &[&str] = match built_in_kind(current).as_str() {
+        "Pod" => &["nodeName", "ephemeralContainers"],
+        "PersistentVolumeClaim" => &["volumeName"],
+        "PersistentVolume" => &["claimRef"],
+        "Service" if earlier["spec"].has("clusterIP") => &["clusterIP", "clusterIPs"],
+        "Namespace" => &["finalizers"],
+        _ => &[],
+    };
+    for field in assigned.iter().filter(|field| current["spec"].has(field)) {
+        object["spec"][field] = current["spec"][field].clone();
+    }
+    // Custom resources without the subresource have their status written with the rest.
+    if let Some(status) = current.get("status") {
+        object["status"] = status.clone();
+    }
+    object
+}
+
+/// What to send so that a deleted object exists again.
+pub(super) fn creation(earlier: &Value) -> Value {
+    let mut object = essence(earlier);
+    let is_own = |name: &&Value| *name != "foregroundDeletion" && *name != "orphan";
+    let finalizers = earlier["metadata"].list("finalizers").iter().filter(is_own);
+    object["metadata"]["finalizers"] = finalizers.cloned().collect();
+    object["metadata"]["ownerReferences"] = earlier["metadata"]["ownerReferences"].clone();
+    if built_in_kind(earlier) == "Job" && !earlier["spec"].flag("manualSelector") {
+        remove(&mut object, "/spec", &["selector"]);
+        remove(&mut object, "/metadata/labels", &JOB_LABELS);
+        remove(&mut object, "/spec/template/metadata/labels", &JOB_LABELS);
+    }
+    for field in ["finalizers", "ownerReferences"] {
+        remove_if_empty(&mut object, "/metadata", field);
+    }
+    object
+}
+
+/// A Service that leaves its address and node ports to the cluster.
+pub(super) fn without_allocations(service: &Value) -> Value {
+    let mut service = service.clone();
+    if service["spec"].text("clusterIP") != "None" {
+        remove(&mut service, "/spec", &["clusterIP", "clusterIPs"]);
+    }
+    remove(&mut service, "/spec", &["healthCheckNodePort"]);
+    for index in 0..service["spec"].list("ports").len() {
+        remove(&mut service, &format!("/spec/ports/{index}"), &["nodePort"]);
+    }
+    service
+}
+
+/// Whether the cluster makes this object by itself.
+pub(super) fn is_generated(object: &Value) -> bool {
+    objects::controller(object).is_some()
+        || match built_in_kind(object).as_str() {
+            "ConfigMap" => meta(object, "name") == "kube-root-ca.crt",
+            "Endpoints" => object["metadata"]["labels"].has("endpoints.kubernetes.io/managed-by"),
+            _ => false,
+        }
+}
+
+/// Whether it is a Job or pod that has ended, and would run again if it were created.
+pub(super) fn has_ended(object: &Value) -> bool {
+    let status = &object["status"];
+    match built_in_kind(object).as_str() {
+        "Pod" => matches!(status.text("phase"), "Succeeded" | "Failed"),
+        "Job" => {
+            ["Complete", "Failed"].iter().any(|it| objects::condition(status, it, "True").is_some())
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,110 @@
+//! Why a PersistentVolumeClaim is not bound, or does not go away.
+
+use kijabi_model::look::Look as _;
+use kijabi_model::pod_resources::amount;
+use kijabi_model::selector::LabelSelector;
+use serde_json::Value;
+
+use super::{Answer, Reason, terminating, warnings};
+use crate::objects::{self, meta};
+use crate::session::{Session, api_path, core_path};
+
+const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+
+pub(super) async fn explain(session: &Session, claim: &Value) -> Answer {
+    let volume = claim["spec"].text("volumeName");
+    if objects::is_terminating(claim) {
+        let mut answer = terminating(claim);
+        let users = users(session, claim).await.filter(|users| !users.is_empty());
+        let text = |users: Vec<String>| format!("it is used by {}", objects::some_of(&users));
+        answer.reasons.extend(users.map(text).map(Reason::new));
+        return answer;
+    }
+    match claim["status"].text("phase") {
+        "Bound" => Answer::fine(format!("is bound to volume {volume}")),
+        "Lost" => Answer::waiting("is lost", vec![Reason::new(format!("volume {volume} is gone"))]),
+        _ => {
+            let mut reasons: Vec<_> = pending(session, claim).await.into_iter().collect();
+            reasons.extend(warnings(session, claim).await);
+            Answer::waiting("is not bound", reasons)
+        }
+    }
+}
+
+/// The pods that mount the claim; none if they cannot be listed.
+async fn users(session: &Session, claim: &Value) -> Option<Vec<String>> {
+    let pods = session.list(&core_path(meta(claim, "namespace"), "pods", ""), &[]).await.ok()?;
+    let name = meta(claim, "name").to_owned();
+    let users = pods.iter().filter(|pod| objects::claims_of(pod).contains(&name));
+    Some(users.map(|pod| format!("pod/{}", meta(pod, "name"))).collect())
+}
+
+async fn pending(session: &Session, claim: &Value) -> Option<Reason> {
+    if let Some(name) = claim["spec"]["volumeName"].as_str().filter(|name| !name.is_empty()) {
+        let volume = session.find(&core_path("", "persistentvolumes", name)).await.ok()?;
+        let trouble = volume.map_or("does not exist".to_owned(), |volume| misfit(claim, &volume));
+        return Some(Reason::new(format!("it asks for volume {name}, which {trouble}")));
+    }
+    let name = claim["spec"].text("storageClassName");
+    if name.is_empty() {
+        let text = "it has no StorageClass, so it needs a fitting volume that has none either";
+        return Some(Reason::with(text, volumes(session, claim).await));
+    }
+    let classes = session.list(&api_path("storage.k8s.io/v1", "", "storageclasses", ""), &[]).await;
+    let classes = classes.ok()?;
+    let Some(class) = classes.iter().find(|class| meta(class, "name") == name) else {
+        let names: Vec<&str> = classes.iter().map(|class| meta(class, "name")).collect();
+        let others = (!names.is_empty()).then(|| format!("there are: {}", names.join(", ")));
+        let details = others.into_iter().chain(volumes(session, claim).await);
+        return Some(Reason::with(format!("StorageClass {name} does not exist"), details));
+    };
+    let has_node = claim["metadata"]["annotations"].has("volume.kubernetes.io/selected-node");
+    let is_late = class.text("volumeBindingMode") == "WaitForFirstConsumer" && !has_node;
+    let users = if is_late { users(session, claim).await } else { None };
+    let late = format!("StorageClass {name} binds it when a pod that uses it gets a node");
+    Some(match (class.text("provisioner"), users) {
+        (_, Some(users)) if users.is_empty() => Reason::new(format!("{late}, and no pod uses it")),
+        (NO_PROVISIONER, _) => {
+            let text = format!("StorageClass {name} makes no volumes, so one must exist that fits");
+            Reason::with(text, volumes(session, claim).await)
+        }
+        (_, Some(users)) => Reason::new(format!("{late}: {}", objects::some_of(&users))),
+        (_, None) if is_late => Reason::new(late),
+        (provisioner, None) => {
+            Reason::new(format!("it waits for provisioner {provisioner} of StorageClass {name}"))
+        }
+    })
+}
+
+/// What keeps each volume of the claim's class from being bound to it.
+async fn volumes(session: &Session, claim: &Value) -> Vec<String> {
+    let all = session.list(&core_path("", "persistentvolumes", ""), &[]).await.unwrap_or_default();
+    let class = claim["spec"].text("storageClassName");
+    let own = all.iter().filter(|volume| volume["spec"].text("storageClassName") == class);
+    own.map(|volume| format!("volume {} {}", meta(volume, "name"), misfit(claim, volume))).collect()
+}
+
+fn misfit(claim: &Value, volume: &Value) -> String {
+    let (wanted, offered) = (&claim["spec"], &volume["spec"]);
+    let (holder, modes) = (&offered["claimRef"], offered.list("accessModes"));
+    let is_own = ["namespace", "name"].iter().all(|key| holder.text(key) == meta(claim, key));
+    let bytes = |list: &Value| amount(&list["storage"]).map(|amount| amount.units());
+    let selector = wanted.get("selector").and_then(|it| LabelSelector::from_object(Some(it)).ok());
+    if is_own && holder.has("uid") && holder.text("uid") != meta(claim, "uid") {
+        "is kept for an earlier claim of this name: remove its spec.claimRef.uid".to_owned()
+    } else if !holder.is_null() && !is_own {
+        format!("belongs to claim {}/{}", holder.text("namespace"), holder.text("name"))
+    } else if bytes(&offered["capacity"]) < bytes(&wanted["resources"]["requests"]) {
+        format!("has only {}", offered["capacity"].text("storage"))
+    } else if let Some(mode) = wanted.list("accessModes").iter().find(|it| !modes.contains(it)) {
+        format!("lacks access mode {}", mode.as_str().unwrap_or_default())
+    } else if let Some(field) =
+        ["storageClassName", "volumeMode"].iter().find(|it| offered.text(it) != wanted.text(it))
+    {
+        format!("has {field} {:?}", offered.text(field))
+    } else if selector.is_some_and(|selector| !selector.matches_object(volume)) {
+        "does not match the claim's selector".to_owned()
+    } else {
+        "fits, but is not bound yet".to_owned()
+    }
+}

@@ -1,0 +1,127 @@
+//! Each node's refusal of a pod. The API has only their sum, so the scheduler's own filters are run
+//! here, in the default profile, on what the user can list.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node as ApiNode, Pod};
+use kijabi_client::Key;
+use kijabi_model::quantity::{Format, Quantity};
+use kijabi_scheduler::check::Check;
+use kijabi_scheduler::cluster::Cluster;
+use kijabi_scheduler::framework::{Reason, texts_of};
+use kijabi_scheduler::node::Node;
+use kijabi_scheduler::pod::{PREFER_NO_SCHEDULE, PodInfo};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::objects::some_of;
+use crate::session::{Session, with_query};
+
+const MIB: i64 = 1 << 20;
+
+#[derive(Deserialize)]
+struct List<K> {
+    items: Vec<K>,
+}
+
+async fn by_key<K: kube::Resource<DynamicType = ()> + DeserializeOwned>(
+    session: &Session,
+) -> anyhow::Result<BTreeMap<Key, Arc<K>>> {
+    let list: List<K> = session.read(&K::url_path(&(), None)).await?;
+    Ok(list.items.into_iter().map(|item| (Key::of(&item), Arc::new(item))).collect())
+}
+
+/// One line for the nodes that refuse for the same reason.
+pub(super) async fn refusals(session: &Session, pod: &Value) -> anyhow::Result<Vec<String>> {
+    let mut pod = Pod::deserialize(pod)?;
+    // Devices are not loaded; the scheduler's message speaks of them.
+    pod.spec.get_or_insert_default().resource_claims = None;
+    let pod = PodInfo::compile(&pod);
+    let mut cluster = Cluster::default();
+    for node in by_key::<ApiNode>(session).await?.values() {
+        cluster.upsert_node(node);
+    }
+    let placed = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+    let others = with_query("/api/v1/pods", &[("fieldSelector", placed)]);
+    for other in session.read::<List<Pod>>(&others).await?.items {
+        let other = PodInfo::compile(&other);
+        cluster.place(other.clone(), other.node_name.as_deref().unwrap_or_default());
+    }
+    if !pod.claims.is_empty() {
+        let storage = &mut cluster.storage;
+        storage.claims = by_key(session).await?;
+        storage.volumes = by_key(session).await?;
+        storage.classes = by_key(session).await?;
+        storage.csi_nodes = by_key(session).await?;
+        storage.csi_drivers = by_key(session).await?;
+        storage.capacities = by_key(session).await?;
+    }
+    let slots = cluster.order().to_vec();
+    let mut check = Check::prepare(&pod, &mut cluster);
+    if check.error().is_some() {
+        return Ok(Vec::new());
+    }
+    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for slot in slots {
+        let node = cluster.node(slot);
+        let text = match check.node(&cluster, slot) {
+            Ok(()) => "passes the standard filters now".to_owned(),
+            Err(refusal) => describe(refusal.reason, &pod, node),
+        };
+        groups.entry(text).or_default().push(&node.name);
+    }
+    let line = |(text, mut names): (String, Vec<&str>)| {
+        names.sort_unstable();
+        format!("{}: {text}", some_of(&names))
+    };
+    let mut lines: Vec<String> = groups.into_iter().map(line).collect();
+    lines.sort_unstable();
+    Ok(lines)
+}
+
+fn describe(reason: Reason, pod: &PodInfo, node: &Node) -> String {
+    let particulars: Vec<String> = match reason {
+        Reason::Unschedulable => vec!["is cordoned".to_owned()],
+        Reason::Taint => {
+            let taints = node.taints.iter().filter(|taint| taint.effect != PREFER_NO_SCHEDULE);
+            let parts = taints.map(|it| (&it.key, it.value.as_deref().unwrap_or(""), &it.effect));
+            let text = |(key, value, effect): (&String, &str, &String)| {
+                let equals = if value.is_empty() { "" } else { "=" };
+                format!("has taint {key}{equals}{value}:{effect}, which is not tolerated")
+            };
+            parts
+                .filter(|(key, value, effect)| !pod.tolerates(key, value, effect))
+                .map(text)
+                .collect()
+        }
+        Reason::Affinity => {
+            let wanted = pod.node_labels.iter();
+            let lacking = wanted.filter(|(key, value)| node.labels.get(*key) != Some(*value));
+            lacking.map(|(key, value)| format!("lacks label {key}={value}")).collect()
+        }
+        Reason::Short(_) => {
+            texts_of(reason, pod).iter().map(|text| shortage(text, pod, node)).collect()
+        }
+        _ => Vec::new(),
+    };
+    if particulars.is_empty() {
+        return reason.to_string().trim_start_matches("node(s) ").to_owned();
+    }
+    particulars.join("; ")
+}
+
+fn shortage(text: &str, pod: &PodInfo, node: &Node) -> String {
+    let Some(name) = text.strip_prefix("Insufficient ") else {
+        return format!("has its limit of {} pods", node.allocatable.pods);
+    };
+    let show = |amount: i64| match name {
+        "cpu" => Quantity::from_milli(amount),
+        _ if amount >= MIB => Quantity::from_units(amount / MIB * MIB, Format::Binary),
+        _ => Quantity::from_units(amount, Format::Decimal),
+    };
+    let (wanted, all) = (pod.requests.amount(name), node.allocatable.amount(name));
+    let free = all.saturating_sub(node.requested.amount(name)).max(0);
+    format!("has {} of {} {name} free, the pod requests {}", show(free), show(all), show(wanted))
+}
