@@ -78,6 +78,8 @@ version=$("$work/bin/kijabi" --version) || fail "$archive has no program that ru
 install_packages
 cp -R "$work/share" "$prefix/"
 mv -f "$work/bin/kijabi" "$prefix/bin/kijabi"
+# The kubectl plug-ins; a program of the same name from elsewhere is kept.
+cp -Pn "$work"/bin/kubectl-* "$prefix/bin/" || true
 echo "Installed $version as $prefix/bin/kijabi"
 has kubectl || echo "kubectl is not part of Kijabi: https://kubernetes.io/docs/tasks/tools/"
 

@@ -57,4 +57,5 @@ from_npm() { # folder package
 [ -d "$cache/python-aetcd-1.0" ] || from_pypi_for_python python-aetcd-1.0 aetcd==1.0.0
 [ -d "$cache/npm-etcd3-1.1" ] || from_npm npm-etcd3-1.1 etcd3@1.1.2
 [ -d "$cache/npm-kubernetes-1.4" ] || from_npm npm-kubernetes-1.4 @kubernetes/client-node@1.4.0
+[ -d "$cache/npm-biome-2.6" ] || from_npm npm-biome-2.6 @biomejs/biome@2.6.11 # lints the console's script
 echo "$cache"

@@ -60,6 +60,7 @@ if [ -n "${KIJABI_BINARY:-}" ]; then program=$KIJABI_BINARY; else build; fi
 usr="$work/package/usr"
 doc="$usr/share/doc/kijabi"
 install -D -m 0755 "$program" "$usr/bin/kijabi"
+for command in history blame at undo trace why console; do ln -s kijabi "$usr/bin/kubectl-$command"; done
 "$program" man-pages "$usr/share/man/man1"
 gzip --best --no-name "$usr"/share/man/man1/*
 complete() { mkdir -p "$(dirname "$usr/share/$2")"; "$program" completion "$1" >"$usr/share/$2"; }

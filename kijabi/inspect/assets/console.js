@@ -20,8 +20,11 @@ function update(node, wanted) {
     if (node.getAttribute(name) !== value) node.setAttribute(name, value);
   }
   const [children, wantedChildren] = [[...node.childNodes], [...wanted.childNodes]];
-  children.slice(wantedChildren.length).forEach((child) => child.remove());
-  wantedChildren.forEach((child, index) => (children[index] ? update(children[index], child) : node.append(child)));
+  for (const child of children.slice(wantedChildren.length)) child.remove();
+  for (const [index, child] of wantedChildren.entries()) {
+    if (index < children.length) update(children[index], child);
+    else node.append(child);
+  }
 }
 
 // A control shows what the page says, unless the user is at it.

@@ -96,9 +96,9 @@ class Member:
 
 
 class Master:
-    """A lab of its own with one master, which goes with `servers`."""
+    """A lab of its own, by default of one master, which goes with `servers`."""
 
-    def __init__(self, servers: Servers, *init_flags: str) -> None:
+    def __init__(self, servers: Servers, *init_flags: str, machines=("--workers", "0")) -> None:
         name = servers.directory.name
         self.data = servers.directory / name / "m-k8s" / "data"
         program = str(shutil.which("kijabi"))
@@ -108,7 +108,7 @@ class Master:
             "KIJABI_BINARY": program,
         }
         servers.callback(self.lab, "destroy")
-        self.lab("up", "--workers", "0", "--", *init_flags)
+        self.lab("up", *machines, "--", *init_flags)
 
     def lab(self, *arguments: str) -> str:
         command = [ROOT / "scripts/lab.sh", *arguments]

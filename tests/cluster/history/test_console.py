@@ -1,0 +1,204 @@
+"""`kijabi console` in headless Chromium. KIJABI_SCREENSHOTS names a directory for pictures of its pages."""
+
+import contextlib
+import os
+import subprocess
+import time
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import requests
+
+from harness import container, eventually, pod
+from harness.browser import chromium
+from harness.bulk import Connections
+from harness.commands import Shell, has, moment, pki_of
+from harness.kubectl import CLIENTS
+from harness.lab import ROOT, hollow_cluster, run
+from harness.objects import named
+from harness.workloads import wait_pods, workload
+
+PODS = int(os.environ.get("KIJABI_CONSOLE_PODS", 500))
+MARKUP = '<img src=x onerror="window.ran=1"><script>window.ran=1</script>'
+
+
+@pytest.fixture(scope="module")
+def hollow():
+    with hollow_cluster(3, "--ingress-ports=none") as admin:
+        yield admin
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as tab:
+        yield tab
+
+
+@pytest.fixture
+def tab(browser):
+    browser.open("about:blank")
+    browser.problems.clear()
+    return browser
+
+
+@pytest.fixture
+def sh(hollow, tmp_path):
+    return Shell(hollow.kubeconfig, tmp_path)
+
+
+@contextlib.contextmanager
+def console(sh, *flags):
+    command = ["kijabi", "console", *flags]
+    with subprocess.Popen(command, env=sh.environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process.stdout.readline().strip()
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+
+
+def shows(tab, *parts):
+    return eventually(lambda: has(tab.text(), *parts))
+
+
+def picture(tab, name):
+    for scheme in ("dark", "light") if (directory := os.environ.get("KIJABI_SCREENSHOTS")) else ():
+        tab.scheme(scheme)
+        tab.screenshot(Path(directory, f"{name}-{scheme}.png"))
+
+
+def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
+    hollow.namespaces.create(named("shop"))
+    api = hollow.within("shop")
+    api.serviceaccounts.wait("default")
+    for name, replicas in [("web", 12), ("cart", 4), ("search", 3)]:
+        api.deployments.create(workload(name, replicas=replicas))
+    api.statefulsets.create(workload("db", replicas=3))
+    api.daemonsets.create(workload("logs"))
+    wait_pods(api, "db", 3)
+    wait_pods(api, "web", 12)
+    sh("kubectl -n shop create rolebinding alice --clusterrole=edit --user=alice")
+    alice = sh.as_user("alice", pki_of(hollow))
+    with console(sh) as url:
+        tab.open(url)
+        shows(tab, "25 / 25", "Nodes", "3 / 3", "Store", "Healthy", "no gaps", "cart", "12/12")
+        tab.evaluate("window.isSamePage = true")
+        before = moment(api)
+        alice("kubectl -n shop set resources deploy/search --requests=cpu=999")
+        shows(tab, "1 in trouble", "search", "Unschedulable")
+        picture(tab, "overview")
+        tab.click("search")
+        shows(tab, "has not finished its rollout", "the pod requests 999", "History", "alice", 'cpu: "999"')
+        picture(tab, "object")
+        tab.click("Manifest")
+        shows(tab, "kind: Deployment", 'cpu: "999"')
+
+        tab.enter("at", before)
+        eventually(lambda: "requests" not in shows(tab, "kind: Deployment"))
+        tab.click("Workloads")
+        assert "Unschedulable" not in shows(tab, "Workloads", "search", "12/12")
+        picture(tab, "past")
+        tab.enter("slider", "0")
+        shows(tab, "Nothing here")
+        tab.enter("at", "tomorrow")
+        shows(tab, "in the future", "the history reaches from")
+        tab.click("Back to now")
+        shows(tab, "Unschedulable")
+
+        tab.click("Nodes")
+        shows(tab, "hollow-0", "Ready", "hollow-2")
+        picture(tab, "nodes")
+        tab.click("Pods")
+        tab.click("db-0")
+        shows(
+            tab, "is running and ready", "Trace", "statefulset/db created", "assigned to node", "Ready after"
+        )
+        assert tab.count(".trace rect") >= 5
+        picture(tab, "trace")
+        assert tab.evaluate("window.isSamePage") and tab.problems == []
+
+        def background(scheme):
+            tab.scheme(scheme)
+            return int(tab.evaluate(r"getComputedStyle(document.body).backgroundColor.match(/\d+/)[0]"))
+
+        assert background("dark") < 50 and background("light") > 200
+    eventually(lambda: has(tab.text("body"), "The console does not answer"))
+
+
+def test_logs_and_annotations_stay_text(api, tab, tmp_path):
+    printer = container(f"echo '{MARKUP}'; printf '\\033[2Jred\\n'; sleep 3600")
+    api.start(pod("evil", printer, metadata={"annotations": {"note": "plain"}}))
+    api.pods.patch("evil", {"metadata": {"annotations": {"note": MARKUP}}})
+    with console(Shell(api.kubeconfig, tmp_path), "-n", api.namespace) as url:
+        tab.open(url)
+        for link, text in [("pod/evil", "<script>"), ("Manifest", "kind: Pod"), ("Log", r"\u001b[2Jred")]:
+            tab.click(link)
+            has(shows(tab, text), "<script>window.ran=1</script>")
+            assert tab.count("main img, main script") == 0
+        api.exec("evil", "echo one more >/proc/1/fd/1")
+        shows(tab, "one more")
+        picture(tab, "log")
+        assert tab.evaluate("window.ran") is None and tab.problems == []
+
+
+def test_only_the_holder_of_the_address_reads_and_only_with_their_rights(hollow, sh):
+    api = hollow.new_namespace()
+    api.pods.create(pod("mine"))
+    api.secrets.create(named("password", stringData={"a": "swordfish"}))
+    http = requests.Session()
+    http.trust_env = False
+    with console(sh) as url:
+        address = urlsplit(url).netloc
+        assert run("ss", "-Hltn", f"sport = :{urlsplit(url).port}").split()[3::5] == [address]
+        assert address.startswith("127.0.0.1:")
+        page = http.get(url)
+        assert page.ok and "default-src 'none'" in page.headers["Content-Security-Policy"]
+        for other in (f"http://{address}/", f"http://{address}/console.js", url[:-2] + "/"):
+            assert http.get(other).status_code == 403
+        cross_site = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "script"}
+        for headers in ({"Host": "example.com"}, {"Origin": "http://example.com"}, cross_site):
+            assert http.get(url, headers=headers).status_code == 403
+        assert http.get(url, headers={"Host": "localhost:8000"}).ok, "through ssh -L"
+        assert http.post(url).status_code == 405 and http.get(f"{url}api/v1/secrets").status_code == 404
+        secret = http.get(f"{url}?view=object&tab=manifest&object=secrets/{api.namespace}/password").text
+        assert "secret/password" in secret and "c3dvcmRmaXNo" not in secret
+        for query in ("view=pods&page=99999999999", "view=object", "view=object&object=pods/../..", "at=%00"):
+            assert http.get(f"{url}?{query}").ok
+
+    sh(f"kubectl -n {api.namespace} create rolebinding viewer --clusterrole=view --user=viewer")
+    with console(sh.as_user("viewer", pki_of(hollow)), "-n", api.namespace) as url:
+        eventually(lambda: has(http.get(f"{url}&view=pods").text, ">mine<"))
+        has(http.get(f"{url}&view=pods&namespace=kube-system").text, "forbidden")
+        sh(f"kubectl -n {api.namespace} delete rolebinding viewer")
+        eventually(lambda: ">mine<" not in has(http.get(f"{url}&view=pods").text, "forbidden"))
+
+
+def test_many_pods(hollow, sh, tab):
+    api = hollow.new_namespace()
+    manifests = (pod(f"pod-{index:05}", schedulerName="none") for index in range(PODS))
+    with Connections(api) as connections:
+        connections.send(("POST", api.pods.path(), manifest) for manifest in manifests)
+    then = moment(api)
+
+    def timed(what, action, *parts):
+        began = time.monotonic()
+        action()
+        shows(tab, *parts)
+        print(f"{PODS} pods, {what}: {time.monotonic() - began:.2f} s")
+        assert tab.count("*") < 2_000
+
+    with console(sh, "-n", api.namespace) as url:
+        timed("first page", lambda: tab.open(f"{url}&view=pods"), f"1–100 of {PODS}")
+        timed("next page", lambda: tab.click("Next"), "pod-00100", f"101–200 of {PODS}")
+        last = f"pod-{PODS - 1:05}"
+        timed("filter", lambda: tab.enter("search", last), last, "1–1 of 1")
+        timed("deletion", lambda: api.pods.delete(last), "Nothing here")
+        timed("the past", lambda: tab.enter("at", then), last, "1–1 of 1")
+        timed("overview", lambda: tab.click("Overview"), f"{PODS} waiting")
+
+
+def test_the_script_and_the_style_pass_the_linter():
+    biome = CLIENTS / "npm-biome-2.6/node_modules/.bin/biome"
+    rules = ["--error-on-warnings", "--skip=style/noDescendingSpecificity"]
+    has(run(biome, "lint", *rules, ROOT / "kijabi/inspect/assets"), "Checked ")
