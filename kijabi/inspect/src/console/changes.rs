@@ -6,6 +6,7 @@ use super::frame::{Page, badge, section};
 use crate::diff::Mark;
 use crate::objects::Health;
 use crate::past::{Change, Changes, Filter, Operation};
+use crate::undo::essence::{is_edit, is_generated};
 use crate::{history, limits, moment};
 
 pub(super) async fn view(page: &Page<'_>) -> Markup {
@@ -15,8 +16,14 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
 
 pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Markup> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+    // The overview has room only for what users did.
+    let is_users = |it: &Change| {
+        !it.after.as_ref().or(it.before.as_ref()).is_some_and(is_generated)
+            && (it.operation != Operation::Updated || it.is_deletion() || is_edit(it))
+    };
     let is_shown = |it: &Change| {
         history::is_news(it, &filter)
+            && (!page.place.view.is_empty() || is_users(it))
             && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
     };
     let (mut changes, mut shown) = (Changes::new(&page.session, filter.clone()), Vec::new());

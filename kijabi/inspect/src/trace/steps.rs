@@ -206,13 +206,26 @@ impl Steps {
         if let Some(step) = self.add(key, stated, stage, message.to_owned()) {
             step.warning = is_warning;
             if message.ends_with("will be restarted") {
-                step.run.0 = part.split(['{', '}']).nth(1).unwrap_or_default().to_owned();
+                step.run.0 = part.split(['{', '}']).nth(1).unwrap_or_default().into();
             }
+        }
+    }
+
+    /// A node does nothing before it has the pod, and reports having it only some time later.
+    fn align(&mut self) {
+        let on_node = |step: &Step| (Stage::Node..=Stage::Ready).contains(&step.stage);
+        let bound = self.all.iter().find(|it| it.stage == Stage::Scheduler && !it.warning);
+        let bound = bound.map(|step| step.time).unwrap_or_default();
+        let first = self.all.iter().filter(|step| on_node(step)).map(|step| step.time).min();
+        for step in self.all.iter_mut().filter(|step| on_node(step)) {
+            let time = first.filter(|_| step.stage == Stage::Node).unwrap_or(step.time);
+            step.time = time.max(bound);
         }
     }
 
     /// In order, with durations, and each restart with its cause.
     pub(super) fn finish(mut self) -> Vec<Step> {
+        self.align();
         self.all.sort_by_key(|step| {
             // A run ends before the next begins.
             let is_later = step.stage >= Stage::Ready;
@@ -227,9 +240,8 @@ impl Steps {
             let rest = step.text.split_once(&format!(" {name} ")).map_or("", |(_, rest)| rest);
             let cause = rest.trim_end_matches(", will be restarted").to_owned();
             match step.stage {
-                Stage::Event | Stage::Exit if !name.is_empty() => {
-                    causes.entry(name).or_insert(cause);
-                }
+                Stage::Event if !name.is_empty() => _ = causes.insert(name, cause),
+                Stage::Exit => _ = causes.entry(name).or_insert(cause),
                 Stage::Restart => {
                     if let Some(cause) = causes.remove(&name) {
                         step.text = format!("{}: it {cause}", step.text);

@@ -42,7 +42,8 @@ pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
     if status.has("reason") {
         reasons.push(Reason::new(objects::reason(status)));
     }
-    if objects::container_statuses(status).any(|it| it["state"].has("waiting")) {
+    let waits = objects::container_statuses(status).any(|it| it["state"].has("waiting"));
+    if waits || status.text("phase") == "Pending" {
         reasons.extend(missing(session, pod).await);
         reasons.extend(claims(session, pod).await);
     }
