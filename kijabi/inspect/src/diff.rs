@@ -66,7 +66,7 @@ pub(crate) fn fields(before: &Value, after: &Value) -> Vec<String> {
     let values = |object: &Value| {
         let mut values = std::collections::BTreeMap::<_, Vec<String>>::new();
         for line in outline::lines(Some(object)) {
-            values.entry(line.field).or_default().extend(line.value);
+            values.entry(line.field).or_default().extend(line.value.filter(|value| value != "{}"));
         }
         values
     };

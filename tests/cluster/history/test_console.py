@@ -69,6 +69,7 @@ def picture(tab, name):
 
 
 def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
+    sh("kubectl label nodes --all node-role.kubernetes.io/control-plane=")
     hollow.namespaces.create(named("shop"))
     api = hollow.within("shop")
     api.serviceaccounts.wait("default")
@@ -82,7 +83,19 @@ def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
     alice = sh.as_user("alice", pki_of(hollow))
     with console(sh) as url:
         tab.open(url)
-        shows(tab, "25 / 25", "Nodes", "3 / 3", "Store", "Healthy", "no gaps", "cart", "12/12")
+        shows(
+            tab,
+            "25 / 25",
+            "Nodes",
+            "3 / 3",
+            "Control plane",
+            "3 / 3",
+            "Store",
+            "Healthy",
+            "no gaps",
+            "cart",
+            "12/12",
+        )
         tab.evaluate("window.isSamePage = true")
         before = moment(api)
         alice("kubectl -n shop set resources deploy/search --requests=cpu=999")
@@ -201,4 +214,6 @@ def test_many_pods(hollow, sh, tab):
 def test_the_script_and_the_style_pass_the_linter():
     biome = CLIENTS / "npm-biome-2.6/node_modules/.bin/biome"
     rules = ["--error-on-warnings", "--skip=style/noDescendingSpecificity"]
-    has(run(biome, "lint", *rules, ROOT / "kijabi/inspect/assets"), "Checked ")
+    command = [biome, "lint", *rules, ROOT / "kijabi/inspect/assets"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    assert done.returncode == 0 and "Checked " in done.stdout, done.stdout

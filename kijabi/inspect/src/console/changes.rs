@@ -6,7 +6,6 @@ use super::frame::{Page, badge, section};
 use crate::diff::Mark;
 use crate::objects::Health;
 use crate::past::{Change, Changes, Filter, Operation};
-use crate::undo::essence::{is_edit, is_generated};
 use crate::{history, limits, moment};
 
 pub(super) async fn view(page: &Page<'_>) -> Markup {
@@ -16,22 +15,19 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
 
 pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Markup> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
-    // The overview has room only for what users did.
-    let is_users = |it: &Change| {
-        !it.after.as_ref().or(it.before.as_ref()).is_some_and(is_generated)
-            && (it.operation != Operation::Updated || it.is_deletion() || is_edit(it))
-    };
     let is_shown = |it: &Change| {
         history::is_news(it, &filter)
             && (!page.place.view.is_empty() || is_users(it))
             && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
     };
-    let (mut changes, mut shown) = (Changes::new(&page.session, filter.clone()), Vec::new());
+    // Most changes are passed over, so objects are fetched only for those that are shown.
+    let brief = Filter { without_objects: true, ..filter.clone() };
+    let (mut changes, mut shown) = (Changes::new(&page.session, brief), Vec::new());
     changes.budget = limits::CHANGES_READ_FOR_PAGE;
     while shown.len() < most
         && let Some(change) = changes.find(is_shown).await?
     {
-        shown.push(change);
+        shown.push(with_objects(page, &filter, change).await?);
     }
     let oldest = shown.last().map(|change| change.time).filter(|_| changes.has_more());
     let gaps =
@@ -44,6 +40,23 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow
             p.pager { a href=(page.place.at(Some(moment::shifted(oldest, -1))).link()) { "Older" } }
         }
     })
+}
+
+/// The overview has no room for what the cluster does by itself.
+fn is_users(change: &Change) -> bool {
+    let own = ["system:node:", "system:kube-", "system:serviceaccount:kube-system:"];
+    !own.iter().any(|start| change.user.starts_with(start))
+}
+
+async fn with_objects(page: &Page<'_>, filter: &Filter, change: Change) -> anyhow::Result<Change> {
+    if change.operation != Operation::Updated {
+        return Ok(change);
+    }
+    let moment = Filter { since: Some(change.time), until: Some(change.time), ..filter.clone() };
+    let is_it =
+        |it: &Change| it.resource_version == change.resource_version && it.name == change.name;
+    let whole = Changes::new(&page.session, moment).find(is_it).await?;
+    Ok(whole.unwrap_or(change))
 }
 
 fn entry(page: &Page<'_>, change: &Change) -> Markup {

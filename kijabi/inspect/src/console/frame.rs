@@ -176,7 +176,7 @@ fn clock(page: &Page<'_>) -> Markup {
         } @else {
             a.back href=(page.place.at(None).link()) { "Back to now" }
         }
-        span.faint { (moment::length(extent.now.duration_since(extent.begins))) " ago" }
+        span.faint { "from " (moment::local(extent.begins).strftime("%b %-d, %H:%M").to_string()) }
         div.slider {
             input name="slider" type="range" min="0" max=(POSITIONS) aria-label="Time"
                 value=(at.map_or(POSITIONS, position)) data-begins=(begins) data-now=(now);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
+use kijabi_model::well_known::CONTROL_PLANE;
 use kube::api::ObjectMeta;
 use kube::core::DynamicResourceScope;
 use serde::Deserialize;
@@ -89,7 +90,7 @@ impl From<Wire> for Item {
             )
         };
         let machine = is_node.then(|| Machine {
-            is_master: metadata.labels.contains_key("node-role.kubernetes.io/control-plane"),
+            is_master: metadata.labels.contains_key(CONTROL_PLANE),
             address: status["addresses"][0].text("address").to_owned(),
             version: status["nodeInfo"].text("kubeletVersion").to_owned(),
             allocatable: status["allocatable"].clone(),

@@ -136,7 +136,7 @@ pub(super) fn without_allocations(service: &Value) -> Value {
 }
 
 /// Whether the cluster makes this object by itself.
-pub(crate) fn is_generated(object: &Value) -> bool {
+pub(super) fn is_generated(object: &Value) -> bool {
     objects::controller(object).is_some()
         || match built_in_kind(object).as_str() {
             "ConfigMap" => meta(object, "name") == "kube-root-ca.crt",

@@ -105,6 +105,7 @@ async fn unscheduled(session: &Session, pod: &Value) -> Vec<Reason> {
         .unwrap_or_else(|error| vec![format!("each node's refusal is not known: {error}")]);
     let message = refused.text("message");
     let message = message.split_once(" preemption:").map_or(message, |(filters, _)| filters);
+    let message = message.trim_end_matches(" no new claims to deallocate,");
     let mut reasons = vec![Reason::with(message, refusals)];
     if let Some(node) = pod["status"]["nominatedNodeName"].as_str() {
         reasons.push(Reason::new(format!("it waits for preempted pods to leave node {node}")));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
+use kijabi_model::well_known::SERVICE_LABEL;
 use serde_json::Value;
 
 use super::{Answer, Reason, pod, warnings};
@@ -39,7 +40,7 @@ pub(super) async fn explain(session: &Session, target: &Target, service: &Value)
 
 async fn manual(session: &Session, target: &Target) -> anyhow::Result<Answer> {
     let path = api_path("discovery.k8s.io/v1", &target.namespace, "endpointslices", "");
-    let label = format!("kubernetes.io/service-name={}", target.name);
+    let label = format!("{SERVICE_LABEL}={}", target.name);
     let slices = session.list(&path, &[("labelSelector", &label)]).await?;
     let endpoints = slices.iter().flat_map(|slice| slice.list("endpoints"));
     Ok(match endpoints.filter(|it| it["conditions"]["ready"] != false).count() {
