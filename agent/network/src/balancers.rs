@@ -157,7 +157,7 @@ async fn ip(arguments: &[&str]) -> Result<(), Error> {
 
 /// Lets neighbours know where the addresses are now. Whoever looks for a neighbour says who he is
 /// himself, to all; so the node looks for some, from these addresses.
-async fn tell(addresses: &[Ipv4Addr]) {
+pub(crate) async fn tell(addresses: &[Ipv4Addr]) {
     for round in 0..TOLD {
         for address in addresses {
             let Ok(socket) = UdpSocket::bind((*address, 0)).await else { continue };

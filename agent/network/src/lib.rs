@@ -11,6 +11,7 @@ pub mod command;
 pub mod dns;
 mod error;
 pub mod firewall;
+pub mod floating;
 pub mod host_ports;
 pub mod limits;
 mod links;

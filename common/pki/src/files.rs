@@ -45,6 +45,12 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
+/// The text of a file that must be there.
+pub(super) fn require(path: &Path) -> Result<String, PkiError> {
+    let why = || "it is missing or empty".to_owned();
+    read(path)?.ok_or_else(|| PkiError::Content { path: path.to_owned(), why: why() })
+}
+
 /// Writes a file that only its owner may read, whole or not at all.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), PkiError> {
     let mut name = path.file_name().unwrap_or_default().to_owned();

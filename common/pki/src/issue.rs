@@ -1,19 +1,21 @@
 //! A CA and the certificates that it issues.
 //!
 //! A private key is never replaced: a certificate is renewed for the key that is there. A certificate
-//! from another CA is used as it is. Validity starts an hour in the past, because clocks differ.
+//! from another CA is used as it is, unless this CA has replaced that one.
+//! Validity starts an hour in the past, because clocks differ.
 
+use std::net::IpAddr;
 use std::path::Path;
 
-use kijabi_common::{clock, rng};
+use kijabi_common::clock;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose,
 };
-use x509_parser::prelude::{ASN1Time, GeneralName, X509Certificate};
+use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use super::key::{PrivateKey, PublicKey};
-use super::{PkiError, files};
+use super::sign::{self, Leaf, SERIAL_BYTES, Signer, is_for, names_issuer};
+use super::{PkiError, files, rotate};
 
 const SECONDS_A_DAY: i64 = 86_400;
 const CA_DAYS: i64 = 3_650;
@@ -21,7 +23,8 @@ const LEAF_DAYS: i64 = 365;
 /// A certificate with less life than this is made anew at the next start.
 const RENEW_BEFORE_DAYS: i64 = 30;
 const BACKDATED_SECONDS: i64 = 3_600;
-const SERIAL_BYTES: usize = 16;
+const ORGANIZATION: &str = "2.5.4.10";
+const COMMON_NAME: &str = "2.5.4.3";
 /// Extension of a new CA's certificate until its key has been written.
 const DRAFT: &str = "crt.new";
 
@@ -59,15 +62,13 @@ pub(super) struct Wanted {
 }
 
 /// The certificate authority.
+#[derive(Debug)]
 pub(super) struct Authority {
+    /// Its certificate file, which may have more CAs.
     cert_pem: String,
-    issuer: Issuer<'static, PrivateKey>,
-}
-
-impl std::fmt::Debug for Authority {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authority").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
-    }
+    pub(super) signer: Signer,
+    /// This CA signed by the one that it has replaced, that one by the one before, and so on.
+    pub(super) cross: Vec<Vec<u8>>,
 }
 
 /// What to do with a certificate that was found.
@@ -110,33 +111,65 @@ impl Authority {
         }
     }
 
+    /// Reads the CA's two files, which must exist.
+    pub(super) fn read(dir: &Path, stem: &str) -> Result<Self, PkiError> {
+        let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
+        Self::open(&cert, files::require(&cert)?, &key, &files::require(&key)?)
+    }
+
     fn open(cert: &Path, cert_pem: String, key: &Path, key_pem: &str) -> Result<Self, PkiError> {
-        let signer = read_key(key, key_pem)?;
-        let public = signer.public().clone();
-        let issuer = Issuer::from_ca_cert_pem(&cert_pem, signer)
-            .map_err(|e| PkiError::Content { path: cert.to_owned(), why: e.to_string() })?;
-        check_pair(cert, &cert_pem, key, &public)?;
-        Ok(Self { cert_pem, issuer })
+        let own = read_key(key, key_pem)?;
+        let all = sign::certificates(&cert_pem)
+            .map_err(|why| PkiError::Content { path: cert.to_owned(), why })?;
+        let signer = Signer::among(&all, own).ok_or_else(|| no_pair(cert, key))?;
+        let cross = files::read(&key.with_extension("cross"))?.unwrap_or_default();
+        let is_own = |cross: &Vec<Vec<u8>>| {
+            sign::parse(&cross[0]).is_some_and(|first| is_for(&first, &signer.key.public().raw))
+        };
+        let cross = sign::certificates(&cross).ok().filter(is_own).unwrap_or_default();
+        Ok(Self { cert_pem, signer, cross })
     }
 
     fn create(cert: &Path, key: &Path, name: &str) -> Result<Self, PkiError> {
-        let key_pair = new_key(name)?;
-        let mut params = params(name, None, CA_DAYS, name)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![
-            KeyUsagePurpose::DigitalSignature,
-            KeyUsagePurpose::KeyCertSign,
-            KeyUsagePurpose::CrlSign,
-        ];
-        let made = params.self_signed(&key_pair).map_err(|e| refused(name, e))?;
-        let key_pem = key_pair.serialize_pem();
-        let signer = PrivateKey::from_pem(&key_pem)
-            .map_err(|why| PkiError::Issue { name: name.to_owned(), why })?;
+        let made = new_ca(name)?;
         let draft = cert.with_extension(DRAFT);
-        files::write_private(&draft, made.pem().as_bytes())?;
-        files::write_private(key, key_pem.as_bytes())?;
+        files::write_private(&draft, made.cert_pem.as_bytes())?;
+        files::write_private(key, made.key_pem.as_bytes())?;
         files::rename(&draft, cert)?;
-        Ok(Self { cert_pem: made.pem(), issuer: Issuer::new(params, signer) })
+        Self::open(cert, made.cert_pem, key, &made.key_pem)
+    }
+
+    /// A server's certificate with what leads from this CA to those that it has replaced.
+    pub(super) fn with_chain(&self, mut pair: KeyCert) -> KeyCert {
+        let der = der_of(&pair.cert_pem).unwrap_or_default();
+        if !self.cross.is_empty() && sign::parse(&der).is_some_and(|it| self.has_issued(&it)) {
+            pair.cert_pem =
+                format!("{}\n{}", pair.cert_pem.trim_end(), rotate::bundle(&self.cross));
+        }
+        pair
+    }
+
+    fn has_issued(&self, cert: &X509Certificate<'_>) -> bool {
+        names_issuer(cert, &self.signer.subject, self.signer.key_id.as_deref())
+    }
+
+    /// Whether a CA that this one has replaced has issued the certificate.
+    fn has_inherited(&self, cert: &X509Certificate<'_>) -> bool {
+        let mut cross = self.cross.iter().filter_map(|der| sign::parse(der));
+        !self.has_issued(cert)
+            && cross.any(|it| names_issuer(cert, it.issuer().as_raw(), sign::authority_key(&it)))
+    }
+
+    /// Sets the key of a kubeconfig aside when the CA has changed: it is in every old copy, and whoever
+    /// has one must not come back in with a certificate that is no secret.
+    pub(super) fn retire_key(&self, dir: &Path, stem: &str) -> Result<(), PkiError> {
+        let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
+        let der = files::read(&cert)?.as_deref().and_then(der_of).unwrap_or_default();
+        let is_old = sign::parse(&der).is_some_and(|it| is_generated(&it) && self.has_inherited(&it));
+        if is_old && key.exists() {
+            files::rename(&key, &key.with_extension(format!("key.{}.old", now_seconds())))?;
+        }
+        Ok(())
     }
 
     pub(super) fn cert_pem(&self) -> &str {
@@ -195,48 +228,49 @@ impl Authority {
     }
 
     fn issue(&self, wanted: &Wanted, key: &PrivateKey) -> Result<String, PkiError> {
-        let who = &wanted.common_name;
-        let mut params = params(who, wanted.organization.as_deref(), LEAF_DAYS, who)?;
-        params.subject_alt_names = CertificateParams::new(wanted.names.clone())
-            .map_err(|e| refused(who, e))?
-            .subject_alt_names;
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let (client, server) =
-            (ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth);
-        params.extended_key_usages = match wanted.usage {
-            Usage::Client => vec![client],
-            Usage::Server => vec![server],
-            Usage::Both => vec![server, client],
+        let (name, now) = (&wanted.common_name, now_seconds());
+        let group = wanted.organization.iter().map(|it| (ORGANIZATION, vec![it.clone()]));
+        let subject: Vec<_> = group.chain([(COMMON_NAME, vec![name.clone()])]).collect();
+        let ip_addresses: Vec<IpAddr> =
+            wanted.names.iter().filter_map(|it| it.parse().ok()).collect();
+        let dns_names = wanted.names.iter().filter(|it| it.parse::<IpAddr>().is_err());
+        let dns_names: Vec<String> = dns_names.cloned().collect();
+        let purposes: &[&str] = match wanted.usage {
+            Usage::Client => &["client auth"],
+            Usage::Server => &["server auth"],
+            Usage::Both => &["server auth", "client auth"],
         };
-        Ok(params.signed_by(key, &self.issuer).map_err(|e| refused(who, e))?.pem())
+        let usages = ["digital signature"].iter().chain(purposes);
+        let usages: Vec<String> = usages.map(|usage| (*usage).to_owned()).collect();
+        let leaf = Leaf {
+            subject: &subject,
+            public_key: &key.public().info,
+            dns_names: &dns_names,
+            ip_addresses: &ip_addresses,
+            usages: &usages,
+            not_before: now - BACKDATED_SECONDS,
+            not_after: now + LEAF_DAYS * SECONDS_A_DAY,
+            ..Leaf::default()
+        };
+        self.signer.issue(&leaf).map_err(|why| refused(name, why))
     }
 
     fn judge(&self, cert_pem: &str, key: Option<&PublicKey>, wanted: &Wanted) -> Verdict {
-        let (Some(der), Some(ca_der)) = (der_of(cert_pem), der_of(&self.cert_pem)) else {
-            return Verdict::SetAside;
-        };
-        let (Ok((_, cert)), Ok((_, ca))) = (
-            x509_parser::parse_x509_certificate(&der),
-            x509_parser::parse_x509_certificate(&ca_der),
-        ) else {
-            return Verdict::SetAside;
-        };
-        let key_ids = authority_key(&cert).zip(subject_key(&ca));
-        let is_of_this_ca = cert.issuer() == ca.subject() && key_ids.is_none_or(|(a, b)| a == b);
+        let der = der_of(cert_pem).unwrap_or_default();
+        let Some(cert) = sign::parse(&der) else { return Verdict::SetAside };
+        let is_of_this_ca = self.has_issued(&cert);
         let left = cert.validity().not_after.timestamp() - now_seconds();
         let names = names_of(&cert);
         let is_usable = is_of_this_ca
             && left > RENEW_BEFORE_DAYS * SECONDS_A_DAY
-            && key.is_some_and(|key| is_for(&cert, key))
+            && key.is_some_and(|key| is_for(&cert, &key.raw))
             && wanted.names.iter().all(|name| names.contains(name));
         if is_generated(&cert) {
             let is_exact = names.iter().all(|name| wanted.names.contains(name));
             let is_current = is_usable && is_exact && has_subject(&cert, wanted);
             return if is_current { Verdict::Keep } else { Verdict::Replace };
         }
-        match (is_usable, is_of_this_ca) {
+        match (is_usable, is_of_this_ca || self.has_inherited(&cert)) {
             (true, _) => Verdict::Keep,
             (false, true) => Verdict::SetAside,
             (false, false) => Verdict::Foreign,
@@ -247,9 +281,18 @@ impl Authority {
 /// Whether this crate issued the certificate, under whichever CA. Its lifetime and the form of its
 /// serial number tell, in every version.
 pub fn is_generated(cert: &X509Certificate<'_>) -> bool {
+    has_own_form(cert, LEAF_DAYS)
+}
+
+/// The same for a CA.
+pub(super) fn is_own_ca(cert: &X509Certificate<'_>) -> bool {
+    has_own_form(cert, CA_DAYS)
+}
+
+fn has_own_form(cert: &X509Certificate<'_>, days: i64) -> bool {
     let (validity, serial) = (cert.validity(), cert.raw_serial());
     let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
-    lifetime == LEAF_DAYS * SECONDS_A_DAY + BACKDATED_SECONDS
+    lifetime == days * SECONDS_A_DAY + BACKDATED_SECONDS
         && serial.len() == SERIAL_BYTES
         && serial[0] & 0xc0 == 0x40
 }
@@ -258,17 +301,15 @@ fn read_key(path: &Path, pem: &str) -> Result<PrivateKey, PkiError> {
     PrivateKey::from_pem(pem).map_err(|why| PkiError::Content { path: path.to_owned(), why })
 }
 
-fn is_for(cert: &X509Certificate<'_>, key: &PublicKey) -> bool {
-    cert.public_key().subject_public_key.data.as_ref() == key.raw
-}
-
 fn check_pair(cert: &Path, cert_pem: &str, key: &Path, public: &PublicKey) -> Result<(), PkiError> {
     let der = der_of(cert_pem).unwrap_or_default();
-    if x509_parser::parse_x509_certificate(&der).is_ok_and(|(_, cert)| is_for(&cert, public)) {
-        return Ok(());
-    }
+    let fits = sign::parse(&der).is_some_and(|cert| is_for(&cert, &public.raw));
+    if fits { Ok(()) } else { Err(no_pair(cert, key)) }
+}
+
+fn no_pair(cert: &Path, key: &Path) -> PkiError {
     let why = format!("the key does not belong to the certificate {}", cert.display());
-    Err(PkiError::Content { path: key.to_owned(), why })
+    PkiError::Content { path: key.to_owned(), why }
 }
 
 fn has_subject(cert: &X509Certificate<'_>, wanted: &Wanted) -> bool {
@@ -299,56 +340,34 @@ fn shown_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn authority_key<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    use x509_parser::extensions::ParsedExtension;
-    cert.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref().map(|id| id.0),
-        _ => None,
-    })
-}
-
-fn subject_key<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
-    use x509_parser::extensions::ParsedExtension;
-    cert.iter_extensions().find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
-        _ => None,
-    })
-}
-
-fn params(
-    name: &str,
-    organization: Option<&str>,
-    days: i64,
-    who: &str,
-) -> Result<CertificateParams, PkiError> {
-    let mut params = CertificateParams::default();
-    let mut subject = DistinguishedName::new();
-    if let Some(organization) = organization {
-        subject.push(DnType::OrganizationName, organization);
-    }
-    subject.push(DnType::CommonName, name);
-    params.distinguished_name = subject;
-    let now = now_seconds();
-    let at = |seconds| {
-        ASN1Time::from_timestamp(seconds)
-            .map(|time| time.to_datetime())
-            .map_err(|e| PkiError::Issue { name: who.into(), why: e.to_string() })
-    };
-    params.not_before = at(now - BACKDATED_SECONDS)?;
-    params.not_after = at(now + days * SECONDS_A_DAY)?;
-    let mut serial = [0_u8; SERIAL_BYTES];
-    rng::fill(&mut serial);
-    // A serial number is a positive integer.
-    serial[0] = serial[0] & 0x7f | 0x40;
-    params.serial_number = Some(SerialNumber::from_slice(&serial));
+/// What the certificate of a CA says, but for its name.
+pub(super) fn ca_params(now: i64, not_after: i64) -> Result<CertificateParams, String> {
+    let mut params = sign::params(now - BACKDATED_SECONDS, not_after)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+    ];
     Ok(params)
+}
+
+/// A new self-signed CA.
+pub(super) fn new_ca(name: &str) -> Result<KeyCert, PkiError> {
+    let (key, now) = (new_key(name)?, now_seconds());
+    let mut params =
+        ca_params(now, now + CA_DAYS * SECONDS_A_DAY).map_err(|why| refused(name, why))?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    let made = params.self_signed(&key).map_err(|e| refused(name, e))?;
+    Ok(KeyCert { cert_pem: made.pem(), key_pem: key.serialize_pem() })
 }
 
 pub(super) fn new_key(who: &str) -> Result<KeyPair, PkiError> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| refused(who, e))
 }
 
-fn refused(who: &str, error: rcgen::Error) -> PkiError {
+fn refused(who: &str, error: impl std::fmt::Display) -> PkiError {
     PkiError::Issue { name: who.to_owned(), why: error.to_string() }
 }
 
@@ -356,6 +375,6 @@ fn der_of(pem: &str) -> Option<Vec<u8>> {
     x509_parser::pem::Pem::iter_from_buffer(pem.as_bytes()).next()?.ok().map(|pem| pem.contents)
 }
 
-fn now_seconds() -> i64 {
+pub(super) fn now_seconds() -> i64 {
     (clock::wall_ms() / 1_000) as i64
 }

@@ -165,7 +165,7 @@ impl PrivateKey {
     }
 }
 
-fn pem_block(label: &str, der: &[u8]) -> String {
+pub(super) fn pem_block(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines = text.as_bytes().chunks(PEM_LINE).map(String::from_utf8_lossy);
     let lines = lines.fold(String::new(), |all, line| all + &line + "\n");

@@ -7,8 +7,11 @@
 
 mod files;
 mod issue;
+pub mod jws;
 mod key;
 mod kubeconfig;
+mod rotate;
+mod sign;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -20,6 +23,8 @@ pub use files::write_private;
 use issue::{Authority, Usage, Wanted};
 pub use issue::{KeyCert, is_generated};
 pub use key::{KeyKind, PrivateKey, PublicKey};
+pub use rotate::{Replacement, Stage};
+pub use sign::{Leaf, Signer, is_issued_by};
 pub use store::StorePki;
 
 /// Where the API server keeps the files, as they are named by kubeadm.
@@ -129,6 +134,7 @@ impl Pki {
         let others = files::read(&dir.join(CLIENT_AUTHORITIES))?.unwrap_or_default();
         let client_ca_pem = format!("{}\n{others}", authority.cert_pem());
         let serving = authority.ensure_pair(dir, SERVING, &serving_wanted(options))?;
+        let serving = authority.with_chain(serving);
         let client = Wanted {
             common_name: "kube-apiserver-kubelet-client".into(),
             organization: Some("kubeadm:cluster-admins".into()),
@@ -201,7 +207,9 @@ impl Pki {
             names: Vec::new(),
             usage: Usage::Client,
         };
-        self.authority.ensure_pair(&self.dir, &files::stem_of("client", user), &wanted)
+        let stem = files::stem_of("client", user);
+        self.authority.retire_key(&self.dir, &stem)?;
+        self.authority.ensure_pair(&self.dir, &stem, &wanted)
     }
 
     /// The serving certificate of a node agent, for its name and addresses.

@@ -160,3 +160,65 @@ fn a_user_name_cannot_leave_the_folder() {
     pki.client("../../evil", None).unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
+
+/// Makes `writes` of the files that the stage needs, and returns how many there were.
+fn advance(dir: &Path, plan: &Replacement, stage: Stage, writes: usize) -> usize {
+    let all = plan.writes(dir, stage).unwrap();
+    for (path, text) in all.iter().take(writes) {
+        write_private(path, text.as_bytes()).unwrap();
+    }
+    all.len()
+}
+
+#[test]
+fn a_rotation_can_be_cut_off_after_any_write() {
+    for cut in 0..6 {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let old = Pki::ensure(dir, &options()).unwrap();
+        let (old_key, admin) = (text(dir, "ca.key"), old.client("admin", None).unwrap());
+        std::fs::write(dir.join("old"), old.ca_pem()).unwrap();
+        let plan = Replacement::plan(dir, CA, None).unwrap();
+        assert!(!plan.was_supplied);
+        for stage in [Stage::Add, Stage::Switch, Stage::Drop] {
+            for writes in [cut, usize::MAX] {
+                advance(dir, &plan, stage, writes);
+                let pki = Pki::ensure(dir, &options()).unwrap();
+                std::fs::write(dir.join("sent"), &pki.serving().cert_pem).unwrap();
+                for trusted in ["old", "ca.crt"] {
+                    openssl(dir, &format!("verify -CAfile {trusted} -untrusted sent sent"));
+                }
+            }
+            assert_eq!(advance(dir, &plan, stage, 0), 0);
+            assert_eq!(advance(dir, &plan, Stage::Add, 0), 0, "it never goes back");
+        }
+        let new = Pki::ensure(dir, &options()).unwrap();
+        assert_eq!(new.ca_pem(), plan.cert_pem);
+        assert_ne!(new.client("admin", None).unwrap().key_pem, admin.key_pem);
+        let mut files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        assert!(files.any(|path| std::fs::read_to_string(path).unwrap() == old_key));
+    }
+}
+
+#[test]
+fn a_supplied_ca_with_repeated_attributes_takes_over_supplied_certificates() {
+    let (dir, given) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, given) = (dir.path(), given.path());
+    Pki::ensure(dir, &options()).unwrap();
+    let (cert, key) = (format!("{KUBELET_CLIENT}.crt"), format!("{KUBELET_CLIENT}.key"));
+    let new = "req -newkey rsa:2048 -nodes -days 100";
+    openssl(dir, &format!("{new} -subj /CN=mine -CA ca.crt -CAkey ca.key -keyout {key} -out {cert}"));
+    let mine = (text(dir, &cert), text(dir, &key));
+    let refusal = |from| Replacement::plan(dir, CA, Some(from)).unwrap_err().to_string();
+    assert!(refusal(given).contains("ca.crt: it is missing"));
+    assert!(refusal(dir).contains("in use already"));
+
+    openssl(given, &format!("{new} -x509 -subj /DC=org/DC=example/CN=ca -keyout ca.key -out ca.crt"));
+    let plan = Replacement::plan(dir, CA, Some(given)).unwrap();
+    advance(dir, &plan, Stage::Drop, usize::MAX);
+    assert_eq!(Pki::ensure(dir, &options()).unwrap().kubelet_client().key_pem, mine.1);
+    openssl(dir, &format!("verify -CAfile ca.crt apiserver.crt {cert}"));
+    assert!(Replacement::plan(dir, CA, None).unwrap().was_supplied);
+    let mut files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    assert!(files.any(|path| std::fs::read_to_string(path).unwrap() == mine.0));
+}

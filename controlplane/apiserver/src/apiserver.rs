@@ -97,6 +97,7 @@ pub enum StartError {
 pub struct ApiServer {
     local_addr: SocketAddr,
     pki: Arc<Pki>,
+    encryption: Option<Arc<Encryption>>,
     loopback: Loopback,
     shutdown: Shutdown,
     ended: Shutdown,
@@ -122,6 +123,7 @@ impl ApiServer {
         let shutdown = Shutdown::new();
         let backend = Backend::new(&config, &pki, &certificates, &shutdown)?;
         let recording = record_history(&config, &backend.registry, &pki, &shutdown);
+        let encryption = backend.registry.client().encryption();
         let loopback = Loopback::new(backend.resources.clone());
         let bootstrap = Bootstrap {
             client: loopback.clone(),
@@ -161,6 +163,7 @@ impl ApiServer {
         Ok(Self {
             local_addr,
             pki,
+            encryption,
             loopback,
             shutdown,
             ended,
@@ -177,6 +180,11 @@ impl ApiServer {
     /// Its certificates and keys, for kubeconfigs.
     pub fn pki(&self) -> &Arc<Pki> {
         &self.pki
+    }
+
+    /// Its encryption at rest, if it has any.
+    pub fn encryption(&self) -> Option<Arc<Encryption>> {
+        self.encryption.clone()
     }
 
     /// Requests from inside the process.

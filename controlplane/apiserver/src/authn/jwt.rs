@@ -1,18 +1,18 @@
 //! Signed tokens: the JWT form of service-account tokens, by the keys kube-apiserver takes.
 //!
-//! Owns: encoding, signing and checking. Must not know: what the claims mean. A newcomer's trap:
+//! Owns: which keys sign and check, and their published form. Must not know: what the claims mean. A newcomer's trap:
 //! the algorithm is the key's, never the token's: a token that says `none` or `HS256` is refused
 //! before anything else of it is looked at.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey as Parsed;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use crate::pki::jws::{self, Algorithm, Keys, Token};
 use crate::pki::{KeyKind, PrivateKey, PublicKey};
 
 /// No token we sign is longer.
@@ -21,7 +21,7 @@ const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// The key that signs tokens, and all that check them.
 #[derive(Debug)]
 pub struct TokenKeys {
-    signer: PrivateKey,
+    signer: Keys,
     /// The signer's own comes first.
     keys: Vec<TokenKey>,
 }
@@ -31,35 +31,10 @@ pub struct TokenKeys {
 struct TokenKey {
     /// What the header of its tokens says.
     id: String,
-    algorithm: &'static Algorithm,
-    public: PublicKey,
-}
-
-/// How tokens are signed with one kind of key.
-struct Algorithm {
-    name: &'static str,
-    verification: &'static dyn VerificationAlgorithm,
+    verifier: Keys,
     /// Of elliptic curves: the name, and how long a coordinate is.
     curve: Option<(&'static str, usize)>,
-}
-
-static RS256: Algorithm =
-    Algorithm { name: "RS256", verification: &signature::RSA_PKCS1_2048_8192_SHA256, curve: None };
-static ES256: Algorithm = Algorithm {
-    name: "ES256",
-    verification: &signature::ECDSA_P256_SHA256_FIXED,
-    curve: Some(("P-256", 32)),
-};
-static ES384: Algorithm = Algorithm {
-    name: "ES384",
-    verification: &signature::ECDSA_P384_SHA384_FIXED,
-    curve: Some(("P-384", 48)),
-};
-
-impl std::fmt::Debug for Algorithm {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
+    public: PublicKey,
 }
 
 /// A key that cannot be used.
@@ -76,9 +51,10 @@ fn bad(why: impl std::fmt::Display) -> BadKey {
 impl TokenKeys {
     /// Signs with the private key `signer`, in PEM.
     pub fn new(signer: &str) -> Result<Self, BadKey> {
-        let signer = PrivateKey::from_pem(signer).map_err(bad)?;
-        let keys = vec![TokenKey::new(signer.public().clone()).map_err(bad)?];
-        Ok(Self { signer, keys })
+        let public = PrivateKey::from_pem(signer).map_err(bad)?.public().clone();
+        let own = TokenKey::new(public).map_err(bad)?;
+        let signer = Keys::new(own.verifier.algorithm(), None, Some(signer.as_bytes()));
+        Ok(Self { signer: signer.map_err(bad)?, keys: vec![own] })
     }
 
     /// Takes tokens of the keys in `pem`, too, which comes from the file `from`.
@@ -95,17 +71,8 @@ impl TokenKeys {
 
     /// Signs `claims`.
     pub fn sign(&self, claims: &Value) -> Result<String, BadKey> {
-        let own = &self.keys[0];
-        let header = json!({"alg": own.algorithm.name, "kid": own.id});
-        let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-        let message = format!("{}.{}", part(&header), part(claims));
-        let signature = self.signer.signature(message.as_bytes());
-        let signature = match own.algorithm.curve {
-            Some((_, bytes)) => signature.and_then(|der| fixed(&der, bytes)),
-            None => signature,
-        };
-        let signature = signature.ok_or_else(|| bad("signing failed"))?;
-        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        let signed = jws::sign(&self.signer, &[("kid", self.keys[0].id.as_str())], claims);
+        signed.ok_or_else(|| bad("signing failed"))
     }
 
     /// The claims of a token that one of the keys signed; `None` for anything else.
@@ -113,18 +80,10 @@ impl TokenKeys {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.')?;
-        let header: Value = decode(header)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+        let token = Token::parse(token)?;
         // The header's `kid` says which one it is, but builds before this one had other ids.
-        let signed = |key: &TokenKey| {
-            header["alg"] == key.algorithm.name
-                && UnparsedPublicKey::new(key.algorithm.verification, &key.public.raw)
-                    .verify(message.as_bytes(), &signature)
-                    .is_ok()
-        };
-        self.keys.iter().any(signed).then(|| decode(claims)).flatten()
+        let is_signed = self.keys.iter().any(|key| token.is_signed_by(&key.verifier));
+        is_signed.then(|| token.claims()).flatten()
     }
 
     /// The public keys as JSON Web Keys.
@@ -134,7 +93,7 @@ impl TokenKeys {
 
     /// The names of the ways in which tokens are signed.
     pub fn algorithms(&self) -> Vec<&'static str> {
-        let mut names: Vec<_> = self.keys.iter().map(|key| key.algorithm.name).collect();
+        let mut names: Vec<_> = self.keys.iter().map(|key| key.verifier.algorithm().name()).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -145,21 +104,23 @@ impl TokenKeys {
 
 impl TokenKey {
     fn new(public: PublicKey) -> Result<Self, String> {
-        let algorithm = match public.kind {
-            KeyKind::Rsa => &RS256,
-            KeyKind::P256 => &ES256,
-            KeyKind::P384 => &ES384,
+        let (name, curve) = match public.kind {
+            KeyKind::Rsa => ("RS256", None),
+            KeyKind::P256 => ("ES256", Some(("P-256", 32))),
+            KeyKind::P384 => ("ES384", Some(("P-384", 48))),
             KeyKind::Ed25519 => return Err("tokens are signed with RSA or ECDSA".into()),
         };
+        let algorithm = Algorithm::named(name).map_err(|error| error.to_string())?;
+        let verifier = Keys::public(algorithm, &public.raw).ok_or("it is no public key")?;
         // The same id that kube-apiserver gives the key: others may have kept it.
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(&public.info));
-        Ok(Self { id, algorithm, public })
+        Ok(Self { id, verifier, curve, public })
     }
 
     fn jwk(&self) -> Value {
-        let mut key = json!({"use": "sig", "kid": self.id, "alg": self.algorithm.name});
+        let mut key = json!({"use": "sig", "kid": self.id, "alg": self.verifier.algorithm().name()});
         let mut put = |name: &str, bytes: &[u8]| key[name] = URL_SAFE_NO_PAD.encode(bytes).into();
-        if let Some((curve, bytes)) = self.algorithm.curve {
+        if let Some((curve, bytes)) = self.curve {
             // An uncompressed point: the byte 4, then x and y.
             let (x, y) = self.public.raw[1..].split_at(bytes);
             put("x", x);
@@ -181,26 +142,6 @@ impl TokenKey {
 fn significant(bytes: &[u8]) -> &[u8] {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     &bytes[zeros..]
-}
-
-/// The two numbers of an ECDSA signature in DER, `bytes` long each.
-fn fixed(der: &[u8], bytes: usize) -> Option<Vec<u8>> {
-    let numbers = yasna::parse_der(der, |reader| {
-        reader.read_sequence(|reader| {
-            Ok([reader.next().read_bigint_bytes()?.0, reader.next().read_bigint_bytes()?.0])
-        })
-    });
-    let mut signature = Vec::with_capacity(2 * bytes);
-    for number in numbers.ok()? {
-        let number = significant(&number);
-        signature.resize(signature.len() + bytes.checked_sub(number.len())?, 0);
-        signature.extend_from_slice(number);
-    }
-    Some(signature)
-}
-
-fn decode(part: &str) -> Option<Value> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -113,6 +113,11 @@ impl Client {
         Self { encryption, ..self }
     }
 
+    /// What it encrypts with.
+    pub(crate) fn encryption(&self) -> Option<Arc<Encryption>> {
+        self.encryption.clone()
+    }
+
     /// The same with all keys below `prefix` instead of `/registry`.
     pub fn below(self, prefix: &str) -> Result<Self, StoreError> {
         let segments = prefix.split('/').filter(|segment| !segment.is_empty());

@@ -23,7 +23,7 @@ fn sign(authority: &Authority, request: &str, usages: &[&str], hours: i64) -> Pe
     let request = CertificateRequest::parse(request.as_bytes()).unwrap();
     let usages: Vec<String> = usages.iter().map(|usage| (*usage).to_owned()).collect();
     let lasts = SignedDuration::from_hours(hours);
-    let terms = Terms { usages: &usages, lasts, now: at(NOW), serial: [0x41; 16] };
+    let terms = Terms { usages: &usages, lasts, now: at(NOW) };
     let pem = authority.sign(&request, &terms).unwrap();
     Pem::iter_from_buffer(pem.as_bytes()).next().unwrap().unwrap()
 }

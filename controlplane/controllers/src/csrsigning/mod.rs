@@ -120,11 +120,7 @@ impl Signer {
     ) -> Result<String, String> {
         let authority = self.signing.authority().await?;
         let most = SignedDuration::try_from(self.signing.duration).unwrap_or(SignedDuration::MAX);
-        let mut serial = [0; 16];
-        kijabi_common::rng::fill(&mut serial);
-        // A serial number is positive and has no zeros in front.
-        serial[0] = serial[0] & 0x7f | 0x40;
         let lasts = plan::lasts(csr, most);
-        authority.sign(request, &Terms { usages: usages(csr), lasts, now: now(), serial })
+        authority.sign(request, &Terms { usages: usages(csr), lasts, now: now() })
     }
 }

@@ -6,12 +6,10 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_base::clock;
-use serde_json::{Value, json};
+use kijabi_pki::jws::{self, Algorithm, KeyError, Keys, Token};
+use serde_json::json;
 
-use super::jwt_key::{Algorithm, Keys};
 use crate::config::parse_duration;
 
 /// etcd's default.
@@ -28,6 +26,16 @@ pub(crate) enum BadTokenOptions {
     MissingKey,
     #[error("auth: public and private keys don't match")]
     KeyMismatch,
+}
+
+impl From<KeyError> for BadTokenOptions {
+    fn from(error: KeyError) -> Self {
+        match error {
+            KeyError::Missing => Self::MissingKey,
+            KeyError::Mismatch => Self::KeyMismatch,
+            KeyError::Unusable(why) => Self::Because(why),
+        }
+    }
 }
 
 /// The options behind a token's kind: `name=value`, each once.
@@ -48,8 +56,8 @@ pub(super) fn split_options(text: &str) -> Result<(&str, Options<'_>), BadTokenO
 }
 
 /// Makes and checks tokens.
+#[derive(Debug)]
 pub(crate) struct Jwt {
-    algorithm: Algorithm,
     keys: Keys,
     ttl: Duration,
 }
@@ -86,33 +94,20 @@ impl Jwt {
         let private = of("priv-key").map(read).transpose()?;
         let algorithm = Algorithm::named(of("sign-method").unwrap_or_default())?;
         let keys = Keys::new(algorithm, public.as_deref(), private.as_deref())?;
-        Ok(Self { algorithm, keys, ttl })
+        Ok(Self { keys, ttl })
     }
 
     /// A token for a user whose password was right at an auth revision; `None` if there is no key
     /// to sign with.
     pub(crate) fn sign(&self, username: &str, revision: u64) -> Option<String> {
         let ends = Duration::from_millis(clock::wall_ms()).saturating_add(self.ttl).as_secs();
-        let header = json!({"alg": self.algorithm.name(), "typ": "JWT"});
         let claims = json!({"exp": ends, "revision": revision, "username": username});
-        let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-        let message = format!("{}.{}", part(&header), part(&claims));
-        let signature = self.keys.sign(message.as_bytes())?;
-        Some(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        jws::sign(&self.keys, &[("typ", "JWT")], &claims)
     }
 
     /// What a token says, if it is good.
     pub(super) fn verify(&self, token: &str) -> Option<Claims> {
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.')?;
-        if decode(header)?.get("alg")?.as_str()? != self.algorithm.name() {
-            return None;
-        }
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        if !self.keys.verify(message.as_bytes(), &signature) {
-            return None;
-        }
-        let claims = decode(claims)?;
+        let claims = Token::parse(token).filter(|it| it.is_signed_by(&self.keys))?.claims()?;
         let now = clock::wall_ms() as f64 / 1000.0;
         // A time that is there must be a number; one that is not there sets no bound.
         let time = |name: &str| claims.get(name).map_or(Some(None), |at| at.as_f64().map(Some));
@@ -126,24 +121,18 @@ impl Jwt {
     }
 }
 
-impl std::fmt::Debug for Jwt {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Jwt").field("algorithm", &self.algorithm).finish_non_exhaustive()
-    }
-}
-
-fn decode(part: &str) -> Option<Value> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
-}
-
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use serde_json::Value;
+
     use super::*;
 
     fn hmac(secret: &str) -> Jwt {
         let algorithm = Algorithm::named("HS256").unwrap();
         let keys = Keys::new(algorithm, None, Some(secret.as_bytes())).unwrap();
-        Jwt { algorithm, keys, ttl: TTL }
+        Jwt { keys, ttl: TTL }
     }
 
     fn forge(jwt: &Jwt, header: &Value, claims: &Value) -> String {

@@ -6,7 +6,6 @@
 
 mod credentials;
 mod jwt;
-mod jwt_key;
 mod password;
 mod rpc;
 mod simple;

@@ -10,12 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock::{self, Instant};
 use parking_lot::RwLock;
-use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
 
 use super::file::Issuer;
 use crate::objects::Objects;
 use crate::outbound::Destination;
+use crate::pki::jws::{self, Algorithm, Token};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait between two tries to read the keys.
@@ -78,18 +78,13 @@ impl Keys {
         }
     }
 
-    /// Whether one of the keys has signed `message`.
-    pub(super) async fn verify(
-        &self,
-        id: &str,
-        algorithm: &str,
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<bool, String> {
+    /// Whether one of the keys has signed the token.
+    pub(super) async fn verify(&self, token: &Token<'_>) -> Result<bool, String> {
+        let id = token.header["kid"].as_str().unwrap_or_default();
         let has_signed = || {
             let known = self.known.read().clone();
             let mut fitting = known.iter().filter(|key| id.is_empty() || key.id == id);
-            fitting.any(|key| key.public.has_signed(algorithm, message, signature))
+            fitting.any(|key| key.public.has_signed(token))
         };
         if has_signed() {
             return Ok(true);
@@ -153,33 +148,18 @@ impl Key {
     }
 }
 
-fn of_rsa(algorithm: &str) -> Option<&'static RsaParameters> {
-    Some(match algorithm {
-        "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-        "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-        "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-        "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
-        "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
-        "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
-        _ => return None,
-    })
-}
-
 impl Public {
-    fn has_signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
-        match self {
-            Self::Rsa { n, e } => of_rsa(algorithm).is_some_and(|parameters| {
-                RsaPublicKeyComponents { n, e }.verify(parameters, message, signature).is_ok()
-            }),
+    fn has_signed(&self, token: &Token<'_>) -> bool {
+        let name = token.header["alg"].as_str().unwrap_or_default();
+        let Ok(algorithm) = Algorithm::named(name) else { return false };
+        let keys = match self {
+            Self::Rsa { n, e } => jws::Keys::rsa(algorithm, n, e),
             Self::Curve(curve, point) => {
-                let algorithm = match (curve.as_str(), algorithm) {
-                    ("P-256", "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
-                    ("P-384", "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
-                    _ => return false,
-                };
-                UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok()
+                let fits = matches!((curve.as_str(), name), ("P-256", "ES256") | ("P-384", "ES384"));
+                jws::Keys::public(algorithm, point).filter(|_| fits)
             }
-        }
+        };
+        keys.is_some_and(|keys| token.is_signed_by(&keys))
     }
 }
 

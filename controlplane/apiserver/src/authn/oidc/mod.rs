@@ -9,8 +9,6 @@ mod keys;
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock;
 use serde_json::Value;
 
@@ -18,6 +16,7 @@ use self::claims::Mapping;
 use self::file::{Issuer, Jwt};
 use self::keys::Keys;
 use crate::objects::Objects;
+use crate::pki::jws::Token;
 use crate::user::User;
 
 /// No token is longer.
@@ -53,25 +52,21 @@ impl Authenticator {
 
     /// Whether a token says that it is of this issuer.
     pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
-        let claims = token.split('.').nth(1).filter(|_| token.len() <= TOKEN_BYTES_MAX);
-        claims.and_then(part).is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
+        let token = Some(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).and_then(Token::parse);
+        token.and_then(|token| token.claims()).is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
     }
 
     /// Whose token this is, or why it does not hold.
     pub(crate) async fn authenticate(&self, token: &str) -> Result<User, String> {
-        let (message, signature) = token.rsplit_once('.').ok_or("oidc: malformed jwt")?;
-        let (header, claims) = message.split_once('.').ok_or("oidc: malformed jwt")?;
-        let header = part(header).ok_or("oidc: malformed jwt header")?;
-        let algorithm = header["alg"].as_str().unwrap_or_default();
+        let token = Token::parse(token).ok_or("oidc: malformed jwt")?;
+        let algorithm = token.header["alg"].as_str().unwrap_or_default();
         if !self.algorithms.iter().any(|one| one == algorithm) {
             return Err(format!("oidc: id token signed with unsupported algorithm {algorithm:?}"));
         }
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|error| error.to_string())?;
-        let id = header["kid"].as_str().unwrap_or_default();
-        if !self.keys.verify(id, algorithm, message.as_bytes(), &signature).await? {
+        if !self.keys.verify(&token).await? {
             return Err("oidc: failed to verify signature".into());
         }
-        let claims = part(claims).ok_or("oidc: malformed jwt payload")?;
+        let claims = token.claims().ok_or("oidc: malformed jwt payload")?;
         self.check(&claims)?;
         self.mapping.user(&claims)
     }
@@ -97,10 +92,6 @@ impl Authenticator {
         }
         Ok(())
     }
-}
-
-fn part(text: &str) -> Option<Value> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
 #[cfg(test)]

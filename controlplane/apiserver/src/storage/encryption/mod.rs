@@ -101,6 +101,16 @@ impl Encryption {
         Ok(Arc::new(Self { path: path.to_owned(), rules }))
     }
 
+    /// Reads the file now. One that cannot be used changes nothing.
+    pub async fn reload(&self) -> Result<(), String> {
+        let rules = rules(&self.path).map_err(|error| error.to_string())?;
+        if !wait_for_plugins(&rules).await {
+            return Err("a KMS plugin is silent".into());
+        }
+        *self.rules.write() = Arc::new(rules);
+        Ok(())
+    }
+
     /// Follows the file until `shutdown`. One that cannot be used changes nothing.
     pub(crate) async fn follow(self: Arc<Self>, shutdown: Shutdown) {
         let mut known = std::fs::read(&self.path).ok();

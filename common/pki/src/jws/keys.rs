@@ -1,16 +1,31 @@
 //! The keys that sign tokens and check them.
 //!
 //! Owns: algorithms, and reading keys from PEM. Must not know: what is signed. A newcomer's trap:
-//! with a public key alone a member checks the tokens of others but gives none itself.
+//! a public key alone checks tokens but signs none.
 
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::x509::SubjectPublicKeyInfo;
+use yasna::models::ObjectIdentifier;
 
-use super::jwt::BadTokenOptions;
+/// Why keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    /// None is given.
+    #[error("missing key data")]
+    Missing,
+    /// The public key is not that of the private one.
+    #[error("public and private keys don't match")]
+    Mismatch,
+    /// A key cannot be read, or the algorithm does not take it.
+    #[error("{0}")]
+    Unusable(String),
+}
 
 /// What ring needs of an algorithm.
 #[derive(Clone, Copy)]
@@ -26,7 +41,7 @@ enum KeyType {
 
 /// How tokens are signed.
 #[derive(Clone, Copy)]
-pub(super) struct Algorithm {
+pub struct Algorithm {
     name: &'static str,
     kind: KeyType,
 }
@@ -79,12 +94,14 @@ static ALGORITHMS: [Algorithm; 12] = [
 ];
 
 impl Algorithm {
-    pub(super) fn named(name: &str) -> Result<Self, BadTokenOptions> {
+    /// The one with this name in a header.
+    pub fn named(name: &str) -> Result<Self, KeyError> {
         let found = ALGORITHMS.iter().find(|algorithm| algorithm.name == name);
         found.copied().ok_or_else(|| bad(format!("sign-method {name:?} is not supported")))
     }
 
-    pub(super) fn name(self) -> &'static str {
+    /// Its name in a header.
+    pub fn name(self) -> &'static str {
         self.name
     }
 }
@@ -96,69 +113,93 @@ impl std::fmt::Debug for Algorithm {
 }
 
 /// A private key.
-pub(super) enum Private {
+enum Private {
     Rsa(RsaKeyPair, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
     Ed(Ed25519KeyPair),
 }
 
 /// What tokens are signed and checked with.
-pub(super) enum Keys {
-    /// One secret for both.
-    Shared(hmac::Key),
-    Pair {
-        private: Option<Private>,
-        algorithm: &'static dyn signature::VerificationAlgorithm,
-        public: Vec<u8>,
-    },
+pub struct Keys {
+    algorithm: Algorithm,
+    private: Option<Private>,
+    /// The public key as a certificate has it; of HMAC the secret.
+    public: Vec<u8>,
+}
+
+impl std::fmt::Debug for Keys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Keys").field("algorithm", &self.algorithm).finish_non_exhaustive()
+    }
 }
 
 impl Keys {
-    /// Reads keys: a file with a secret, or PEM.
-    pub(super) fn new(
+    /// Reads keys in PEM; for HMAC, `private` is the secret.
+    pub fn new(
         algorithm: Algorithm,
         public: Option<&[u8]>,
         private: Option<&[u8]>,
-    ) -> Result<Self, BadTokenOptions> {
-        let verification: &'static dyn signature::VerificationAlgorithm = match algorithm.kind {
+    ) -> Result<Self, KeyError> {
+        if matches!(algorithm.kind, KeyType::Hmac(_)) {
+            let secret = private.filter(|secret| !secret.is_empty()).ok_or(KeyError::Missing)?;
+            return Ok(Self { algorithm, private: None, public: secret.to_vec() });
+        }
+        let private = private.map(|pem| read_private(algorithm.kind, pem)).transpose()?;
+        let public = public.map(read_public).transpose()?;
+        let public = match (&private, public) {
+            (None, None) => return Err(KeyError::Missing),
+            (None, Some(public)) => public,
+            (Some(private), None) => private.public(),
+            (Some(private), Some(public)) if private.public() == public => public,
+            (Some(_), Some(_)) => return Err(KeyError::Mismatch),
+        };
+        Ok(Self { algorithm, private, public })
+    }
+
+    /// A public key as a certificate has it. `None` for HMAC, which would take it for a secret.
+    pub fn public(algorithm: Algorithm, raw: &[u8]) -> Option<Self> {
+        let is_shared = matches!(algorithm.kind, KeyType::Hmac(_));
+        (!is_shared).then(|| Self { algorithm, private: None, public: raw.to_vec() })
+    }
+
+    /// A public RSA key by its modulus and exponent. `None` if the algorithm is not one of RSA.
+    pub fn rsa(algorithm: Algorithm, n: &[u8], e: &[u8]) -> Option<Self> {
+        let public = yasna::construct_der(|writer| {
+            writer.write_sequence(|writer| {
+                writer.next().write_bigint_bytes(n, true);
+                writer.next().write_bigint_bytes(e, true);
+            });
+        });
+        Self::public(algorithm, &public).filter(|_| matches!(algorithm.kind, KeyType::Rsa(..)))
+    }
+
+    /// What they sign and check with.
+    pub fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+
+    /// `None` if there is no key to sign with.
+    pub fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
+        if let KeyType::Hmac(kind) = self.algorithm.kind {
+            let key = hmac::Key::new(kind, &self.public);
+            return Some(hmac::sign(&key, message).as_ref().to_vec());
+        }
+        self.private.as_ref()?.sign(message)
+    }
+
+    /// Whether a signature is of that message.
+    pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
+        let algorithm: &'static dyn signature::VerificationAlgorithm = match self.algorithm.kind {
             KeyType::Hmac(kind) => {
-                let secret = private.filter(|secret| !secret.is_empty());
-                let secret = secret.ok_or(BadTokenOptions::MissingKey)?;
-                return Ok(Self::Shared(hmac::Key::new(kind, secret)));
+                let key = hmac::Key::new(kind, &self.public);
+                return hmac::verify(&key, message, signature).is_ok();
             }
             KeyType::Rsa(_, verification) => verification,
             KeyType::Ecdsa(_, verification) => verification,
             KeyType::Ed => &signature::ED25519,
         };
-        let private = private.map(|pem| read_private(algorithm.kind, pem)).transpose()?;
-        let public = public.map(read_public).transpose()?;
-        let public = match (&private, public) {
-            (None, None) => return Err(BadTokenOptions::MissingKey),
-            (None, Some(public)) => public,
-            (Some(private), None) => private.public(),
-            (Some(private), Some(public)) if private.public() == public => public,
-            (Some(_), Some(_)) => return Err(BadTokenOptions::KeyMismatch),
-        };
-        Ok(Self::Pair { private, algorithm: verification, public })
-    }
-
-    /// `None` if there is no key to sign with.
-    pub(super) fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
-        match self {
-            Self::Shared(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
-            Self::Pair { private, .. } => private.as_ref()?.sign(message),
-        }
-    }
-
-    /// Whether a signature is of that message.
-    pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        match self {
-            Self::Shared(key) => hmac::verify(key, message, signature).is_ok(),
-            Self::Pair { algorithm, public, .. } => {
-                let key = signature::UnparsedPublicKey::new(*algorithm, public);
-                key.verify(message, signature).is_ok()
-            }
-        }
+        let key = signature::UnparsedPublicKey::new(algorithm, &self.public);
+        key.verify(message, signature).is_ok()
     }
 }
 
@@ -185,42 +226,45 @@ impl Private {
     }
 }
 
-fn bad(why: String) -> BadTokenOptions {
-    BadTokenOptions::Because(why)
+fn bad(why: String) -> KeyError {
+    KeyError::Unusable(why)
 }
 
 /// The one object in a PEM file, and what it is.
-fn read_pem(pem: &[u8]) -> Result<(String, Vec<u8>), BadTokenOptions> {
+fn read_pem(pem: &[u8]) -> Result<(String, Vec<u8>), KeyError> {
     let (_, pem) = parse_x509_pem(pem).map_err(|error| bad(format!("a key's PEM: {error}")))?;
     Ok((pem.label, pem.contents))
 }
 
-fn read_private(kind: KeyType, pem: &[u8]) -> Result<Private, BadTokenOptions> {
-    let (label, der) = read_pem(pem)?;
-    let rejected = |error: ring::error::KeyRejected| bad(format!("private key: {error}"));
-    match (kind, label.as_str()) {
-        (KeyType::Rsa(encoding, _), "RSA PRIVATE KEY") => {
-            Ok(Private::Rsa(RsaKeyPair::from_der(&der).map_err(rejected)?, encoding))
+fn read_private(kind: KeyType, pem: &[u8]) -> Result<Private, KeyError> {
+    let der = PrivateKeyDer::from_pem_slice(pem);
+    let der = der.map_err(|error| bad(format!("a private key's PEM: {error}")))?;
+    let ecdsa = |algorithm: &'static signature::EcdsaSigningAlgorithm, pkcs8: &[u8]| {
+        EcdsaKeyPair::from_pkcs8(algorithm, pkcs8, &SystemRandom::new()).map(Private::Ecdsa)
+    };
+    let bytes = der.secret_der();
+    let read = match (kind, &der) {
+        (KeyType::Rsa(encoding, _), PrivateKeyDer::Pkcs1(_)) => {
+            RsaKeyPair::from_der(bytes).map(|pair| Private::Rsa(pair, encoding))
         }
-        (KeyType::Rsa(encoding, _), "PRIVATE KEY") => {
-            Ok(Private::Rsa(RsaKeyPair::from_pkcs8(&der).map_err(rejected)?, encoding))
+        (KeyType::Rsa(encoding, _), PrivateKeyDer::Pkcs8(_)) => {
+            RsaKeyPair::from_pkcs8(bytes).map(|pair| Private::Rsa(pair, encoding))
         }
-        (KeyType::Ecdsa(algorithm, _), "PRIVATE KEY" | "EC PRIVATE KEY") => {
-            let der = if label == "PRIVATE KEY" { der } else { sec1_to_pkcs8(algorithm, &der) };
-            let pair = EcdsaKeyPair::from_pkcs8(algorithm, &der, &SystemRandom::new());
-            Ok(Private::Ecdsa(pair.map_err(rejected)?))
+        (KeyType::Ecdsa(algorithm, _), PrivateKeyDer::Pkcs8(_)) => ecdsa(algorithm, bytes),
+        (KeyType::Ecdsa(algorithm, _), PrivateKeyDer::Sec1(_)) => {
+            ecdsa(algorithm, &sec1_to_pkcs8(algorithm, bytes))
         }
-        (KeyType::Ed, "PRIVATE KEY") => {
-            // openssl leaves the public part out, which the checked form insists on.
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der);
-            Ok(Private::Ed(pair.map_err(rejected)?))
+        // openssl leaves the public part out, which the checked form insists on.
+        (KeyType::Ed, PrivateKeyDer::Pkcs8(_)) => {
+            Ed25519KeyPair::from_pkcs8_maybe_unchecked(bytes).map(Private::Ed)
         }
-        _ => Err(bad(format!("private key: {label:?} does not go with the sign-method"))),
-    }
+        _ => return Err(bad("private key: it does not go with the sign-method".into())),
+    };
+    read.map_err(|error| bad(format!("private key: {error}")))
 }
 
 /// The form of a public key that ring takes.
-fn read_public(pem: &[u8]) -> Result<Vec<u8>, BadTokenOptions> {
+fn read_public(pem: &[u8]) -> Result<Vec<u8>, KeyError> {
     let (label, der) = read_pem(pem)?;
     match label.as_str() {
         "PUBLIC KEY" => {
@@ -240,35 +284,21 @@ fn read_public(pem: &[u8]) -> Result<Vec<u8>, BadTokenOptions> {
 
 /// Puts a SEC 1 key, openssl's older form, into the PKCS#8 envelope.
 fn sec1_to_pkcs8(algorithm: &'static signature::EcdsaSigningAlgorithm, sec1: &[u8]) -> Vec<u8> {
-    const EC_PUBLIC_KEY: &[u8] = &[0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
-    const P256: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
-    const P384: &[u8] = &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x22];
-    const VERSION_0: &[u8] = &[0x02, 0x01, 0x00];
-    const SEQUENCE: u8 = 0x30;
-    const OCTETS: u8 = 0x04;
-    let is_p256 = std::ptr::eq(algorithm, &raw const signature::ECDSA_P256_SHA256_FIXED_SIGNING);
+    const EC_PUBLIC_KEY: &[u64] = &[1, 2, 840, 10_045, 2, 1];
+    const P256: &[u64] = &[1, 2, 840, 10_045, 3, 1, 7];
+    const P384: &[u64] = &[1, 3, 132, 0, 34];
+    let is_p256 = *algorithm == signature::ECDSA_P256_SHA256_FIXED_SIGNING;
     let curve = if is_p256 { P256 } else { P384 };
-    let kind = tagged(SEQUENCE, &[EC_PUBLIC_KEY, curve]);
-    let key = tagged(OCTETS, &[sec1]);
-    tagged(SEQUENCE, &[VERSION_0, &kind, &key])
-}
-
-/// A DER value.
-fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let length = content.len().to_be_bytes();
-    let significant: Vec<u8> = length.into_iter().skip_while(|byte| *byte == 0).collect();
-    let mut der = vec![tag];
-    match significant[..] {
-        [] => der.push(0),
-        [short] if short < 0x80 => der.push(short),
-        _ => {
-            der.push(0x80 | significant.len() as u8);
-            der.extend(&significant);
-        }
-    }
-    der.extend(content);
-    der
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| {
+            writer.next().write_u8(0);
+            writer.next().write_sequence(|writer| {
+                writer.next().write_oid(&ObjectIdentifier::from_slice(EC_PUBLIC_KEY));
+                writer.next().write_oid(&ObjectIdentifier::from_slice(curve));
+            });
+            writer.next().write_bytes(sec1);
+        });
+    })
 }
 
 #[cfg(test)]
@@ -345,10 +375,10 @@ mod tests {
         let (first, _) = pair(make, "pkey -in key.pem -pubout");
         let (_, other) = pair(make, "pkey -in key.pem -pubout");
         let ed = Algorithm::named("EdDSA").unwrap();
-        let text = |keys: Result<Keys, BadTokenOptions>| keys.err().unwrap().to_string();
+        let text = |keys: Result<Keys, KeyError>| keys.err().unwrap().to_string();
         let mismatch = text(Keys::new(ed, Some(&other), Some(&first)));
-        assert_eq!(mismatch, "auth: public and private keys don't match");
-        assert_eq!(text(Keys::new(ed, None, None)), "auth: missing key data");
+        assert_eq!(mismatch, "public and private keys don't match");
+        assert_eq!(text(Keys::new(ed, None, None)), "missing key data");
         let es = Algorithm::named("ES256").unwrap();
         assert!(text(Keys::new(es, None, Some(&first))).contains("private key"));
         assert!(text(Keys::new(ed, None, Some(b"junk"))).contains("PEM"));
