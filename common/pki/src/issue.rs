@@ -165,7 +165,8 @@ impl Authority {
     pub(super) fn retire_key(&self, dir: &Path, stem: &str) -> Result<(), PkiError> {
         let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
         let der = files::read(&cert)?.as_deref().and_then(der_of).unwrap_or_default();
-        let is_old = sign::parse(&der).is_some_and(|it| is_generated(&it) && self.has_inherited(&it));
+        let is_old =
+            sign::parse(&der).is_some_and(|it| is_generated(&it) && self.has_inherited(&it));
         if is_old && key.exists() {
             files::rename(&key, &key.with_extension(format!("key.{}.old", now_seconds())))?;
         }

@@ -65,7 +65,7 @@ impl Signer {
             PrivateKey::from_pem(key).map_err(|why| format!("the key cannot be read: {why}"))?;
         let signer = Self::among(&all, key).ok_or("the key does not belong to the certificate")?;
         if !signer.is_ca {
-            return Err("the certificate is not one of an authority".into());
+            return Err("the signing certificate is not a CA".into());
         }
         Ok(signer)
     }

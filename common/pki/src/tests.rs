@@ -207,13 +207,19 @@ fn a_supplied_ca_with_repeated_attributes_takes_over_supplied_certificates() {
     Pki::ensure(dir, &options()).unwrap();
     let (cert, key) = (format!("{KUBELET_CLIENT}.crt"), format!("{KUBELET_CLIENT}.key"));
     let new = "req -newkey rsa:2048 -nodes -days 100";
-    openssl(dir, &format!("{new} -subj /CN=mine -CA ca.crt -CAkey ca.key -keyout {key} -out {cert}"));
+    openssl(
+        dir,
+        &format!("{new} -subj /CN=mine -CA ca.crt -CAkey ca.key -keyout {key} -out {cert}"),
+    );
     let mine = (text(dir, &cert), text(dir, &key));
     let refusal = |from| Replacement::plan(dir, CA, Some(from)).unwrap_err().to_string();
     assert!(refusal(given).contains("ca.crt: it is missing"));
     assert!(refusal(dir).contains("in use already"));
 
-    openssl(given, &format!("{new} -x509 -subj /DC=org/DC=example/CN=ca -keyout ca.key -out ca.crt"));
+    openssl(
+        given,
+        &format!("{new} -x509 -subj /DC=org/DC=example/CN=ca -keyout ca.key -out ca.crt"),
+    );
     let plan = Replacement::plan(dir, CA, Some(given)).unwrap();
     advance(dir, &plan, Stage::Drop, usize::MAX);
     assert_eq!(Pki::ensure(dir, &options()).unwrap().kubelet_client().key_pem, mine.1);

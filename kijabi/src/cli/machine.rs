@@ -1,6 +1,6 @@
 //! Flags of the commands that make, join and take out machines: kubeadm's where it has them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) struct Machine {
     #[arg(long)]
     pub(crate) node_name: Option<String>,
     /// This machine's address for the others. Default: for init that of the default route, for join
-    /// the one that reaches the server; a worker then follows changes of it.
+    /// the one that reaches the server.
     #[arg(long, visible_alias = "node-ip", value_name = "ADDRESS")]
     pub(crate) apiserver_advertise_address: Option<IpAddr>,
     /// A label for the Node; may be repeated.
@@ -110,6 +110,10 @@ pub(crate) struct Init {
     /// A DNS name or load balancer for all API servers. It goes into their certificates and admin.conf.
     #[arg(long, value_name = "HOST[:PORT]", value_parser = node_flags::endpoint)]
     pub(crate) control_plane_endpoint: Option<String>,
+    /// A free address in the control plane's subnet. One of its machines answers for it at a time;
+    /// it goes into the certificates and admin.conf.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) floating_address: Option<Ipv4Addr>,
     /// The token that other machines join with; a random one if not given.
     #[arg(long)]
     pub(crate) token: Option<String>,
@@ -235,6 +239,16 @@ pub(crate) struct Status {
     pub(crate) output: Output,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Doctor {
+    #[command(flatten)]
+    pub(crate) data: DataDir,
+    /// A TCP port outside the cluster that pods must reach; may be repeated. Default: a ping to the
+    /// machine's gateway.
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_flags::host_and_port)]
+    pub(crate) egress: Vec<String>,
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Output {
     Text,
@@ -304,12 +318,14 @@ pub(crate) enum Token {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
     /// Print when each certificate of this machine expires. All but CAs renew themselves.
+    #[command(visible_alias = "check")]
     CheckExpiration {
         #[command(flatten)]
         data: DataDir,
     },
     /// Renew this machine's certificates, except CAs and those that you supplied, and restart it.
     /// Pods keep running.
+    #[command(visible_alias = "rotate")]
     Renew {
         #[command(flatten)]
         data: DataDir,
@@ -317,6 +333,9 @@ pub(crate) enum Certs {
         #[arg(value_parser = ["all"])]
         which: Option<String>,
     },
+    /// Replace the cluster's CAs and reissue all certificates, on all machines. The old CAs are
+    /// trusted until a second run with --finish.
+    RotateCa(crate::cli::rotation::RotateCa),
     /// Upload the control plane's certificates for two hours and print the key to fetch them with.
     Upload {
         #[command(flatten)]

@@ -13,6 +13,7 @@ pub(crate) mod machine;
 pub(crate) mod manual;
 pub(crate) mod network_flags;
 pub(crate) mod plugin_flags;
+pub(crate) mod rotation;
 mod security;
 
 use std::net::IpAddr;
@@ -59,8 +60,8 @@ pub(crate) enum Command {
     Reset(machine::Reset),
     /// Show the state of this machine and its cluster; the exit code is 0 if both are healthy.
     Status(machine::Status),
-    /// Check Services, DNS, the pod network, the disk, clocks and webhooks from this machine.
-    Doctor(DataDir),
+    /// Try Services, DNS, egress and the pod network from a pod; check the disk, clocks and webhooks.
+    Doctor(machine::Doctor),
     /// Make this machine the whole control plane: after a loss of quorum, or from a backup.
     Recover(machine::Recover),
     /// Remove a machine that is lost for good: its store member and its Node.
@@ -68,9 +69,12 @@ pub(crate) enum Command {
     /// Manage bootstrap tokens.
     #[command(subcommand)]
     Token(machine::Token),
-    /// Manage this machine's certificates.
-    #[command(subcommand)]
+    /// Manage this machine's certificates and the cluster's CAs.
+    #[command(subcommand, visible_alias = "certificate")]
     Certs(machine::Certs),
+    /// Manage the encryption of Secrets in the store.
+    #[command(subcommand)]
+    SecretsEncrypt(rotation::SecretsEncrypt),
     #[command(flatten)]
     Inspect(Box<kijabi_inspect::Command>),
     /// Run a store member; takes etcd's flags (`kijabi store --help`).

@@ -7,6 +7,7 @@
 use anyhow::{Context as _, bail};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
+use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kijabi_store_client::{Connection, Dialer, TlsFiles};
 use tonic::transport::Channel;
@@ -103,6 +104,20 @@ impl Client {
     ) -> anyhow::Result<pb::MemberUpdateResponse> {
         let request = self.request(pb::MemberUpdateRequest { id, peer_ur_ls });
         done(self.cluster().member_update(request).await)
+    }
+
+    /// The first `limit` keys from `from` to before `end`, with their values.
+    pub(crate) async fn range(
+        &self,
+        from: Vec<u8>,
+        end: &'static str,
+        limit: i64,
+    ) -> anyhow::Result<pb::RangeResponse> {
+        let (key, range_end) = (from.into(), end.into());
+        let request =
+            self.request(pb::RangeRequest { key, range_end, limit, ..Default::default() });
+        let mut store = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        done(store.range(request).await)
     }
 
     /// The id of the member that answers.

@@ -81,7 +81,7 @@ impl Survey {
 }
 
 /// Each machine with an API server has a member.
-fn other_endpoints(data: &Path, settings: &Settings) -> Vec<String> {
+pub(crate) fn other_endpoints(data: &Path, settings: &Settings) -> Vec<String> {
     let Some(plane) = &settings.control_plane else { return Vec::new() };
     let known = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let others = known.into_iter().filter(|server| server.ip() != settings.node_ip);

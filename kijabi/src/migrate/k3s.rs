@@ -75,6 +75,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
             node_monitor_grace_period: None,
             service_account_issuers: vec![issuer],
             control_plane_endpoint: None,
+            floating_address: None,
         },
         names,
         address: ["advertise-address", "node-ip"]

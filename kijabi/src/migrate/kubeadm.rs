@@ -101,6 +101,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
                 .map(str::to_owned),
             service_account_issuers: api.all("service-account-issuer"),
             control_plane_endpoint: None,
+            floating_address: None,
         },
         names,
         address: api.get("advertise-address").and_then(|address| address.parse().ok()),

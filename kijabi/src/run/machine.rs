@@ -23,7 +23,7 @@ use super::balancer;
 use super::balancer::Balancer;
 use super::clients::{self, ControlPlaneClients, Roles};
 use super::servers::Servers;
-use super::{chores, holder, stored};
+use super::{chores, floating, holder, keys, moved, stored};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -79,14 +79,19 @@ async fn control_plane(
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
     let config = store_config(settings, plane, data, &store_pki)?;
     stored::check(data)?;
+    let mut told = std::pin::pin!(moved::tell_store(data, settings));
     let member = tokio::select! {
         // The others may take long to come.
         () = term.wait() => return Ok(()),
+        never = &mut told => match never {},
         member = Member::start(config) => member.map_err(stored::with_remedy)?,
     };
     stored::note(data)?;
     let store_ended = async { member.wait().await.context("the store stopped") };
-    let ended = with_store(settings, plane, data, local, term, store_ended).await;
+    let ended = tokio::select! {
+        ended = with_store(settings, plane, data, local, term, store_ended) => ended,
+        never = told => match never {},
+    };
     // Whatever the reason is: a process must not end while the store is at work.
     member.shutdown().await;
     ended
@@ -116,11 +121,20 @@ async fn with_store(
     let balancer = Balancer::start(Arc::clone(local), known, pki.ca_pem(), &serving.0)?;
     let via = (balancer, servers);
     let running = async {
-        start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
+        let admin =
+            start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
+        if let Some(address) = settings.cluster.floating_address {
+            let (client, ca_pem) = (admin.clone(), pki.ca_pem().to_owned());
+            let identity = holder::name(data, &settings.node_name)?;
+            let options = floating::Options { address, client, identity, own, ca_pem };
+            roles.start("floating-address", options, floating::run);
+        }
         tokio::select! {
             () = term.wait() => Ok(()),
             () = expiry::due(data) => Ok(()),
             () = address::changed(data, settings) => Ok(()),
+            never = moved::tell_workers(data, &admin, own) => match never {},
+            () = keys::on_control_plane(data, settings, &api, &admin) => Ok(()),
             ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
         }
@@ -135,7 +149,8 @@ async fn with_store(
     ended
 }
 
-/// Scheduler, controllers and the node agent, each as a client with an identity of its own.
+/// Scheduler, controllers and the node agent, each as a client with an identity of its own. Returns
+/// the administrator's client.
 async fn start_control_plane_clients(
     settings: &Settings,
     data: &Path,
@@ -143,7 +158,7 @@ async fn start_control_plane_clients(
     (balancer, servers): (Balancer, Servers),
     stop: &Shutdown,
     roles: &mut Roles,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<kube::Client> {
     let address = balancer.address();
     let via = async |kubeconfig: &str| component::client_via(kubeconfig, Some(address)).await;
 
@@ -180,11 +195,12 @@ async fn start_control_plane_clients(
             },
         );
     }
-    chores::label_node(admin, settings.node_name.clone(), stop);
+    chores::label_node(admin.clone(), settings.node_name.clone(), stop);
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
-    start_agent(settings, data, node, &files, roles)
+    start_agent(settings, data, node, &files, roles)?;
+    Ok(admin)
 }
 
 fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
@@ -209,16 +225,20 @@ async fn worker(
     let (stop, serving) = (term.child(), Serving::default());
     chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
     let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
+    let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
+        never = &mut hints => match never {},
         () = term.wait() => return Ok(()),
         renewed = renewed => renewed?,
     }
     let node = files.client(balancer.address())?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
-    start_agent(settings, data, node, &files, &mut roles)?;
+    start_agent(settings, data, node.clone(), &files, &mut roles)?;
     let ended = tokio::select! {
+        never = hints => match never {},
+        () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = term.wait() => Ok(()),
         () = address::changed(data, settings) => Ok(()),
         () = expiry::due(data) => Ok(()),

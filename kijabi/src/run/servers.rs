@@ -69,7 +69,8 @@ impl Servers {
         }
     }
 
-    fn take(&self, found: &[SocketAddr], balancer: &Balancer) {
+    /// Uses these servers from now on.
+    pub(super) fn take(&self, found: &[SocketAddr], balancer: &Balancer) {
         if found.is_empty() {
             return;
         }

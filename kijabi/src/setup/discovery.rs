@@ -57,6 +57,14 @@ pub(crate) async fn discover(
     Ok(ca_pem)
 }
 
+/// An error unless `server` has a certificate that leads to one of these CAs.
+pub(crate) async fn verify_server(server: &str, ca_pem: &str) -> anyhow::Result<()> {
+    match api_client(server, Some(ca_pem), AuthInfo::default())?.apiserver_version().await {
+        Ok(_) | Err(kube::Error::Api(_)) => Ok(()),
+        Err(error) => Err(error).context("the API server cannot be verified with that CA"),
+    }
+}
+
 /// An error until machines can join with the token.
 pub(crate) async fn is_signed(client: &Client, token: &BootstrapToken) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-public");

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
-use kijabi_pki::{PublicKey, write_private};
+use kijabi_pki::{PublicKey, is_issued_by, write_private};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::config::AuthInfo;
 use kube::{Api, Client};
@@ -19,6 +19,10 @@ use super::csr;
 use super::csr::Purpose;
 use super::expiry;
 use super::settings::Settings;
+
+/// What a node says whose certificate the API servers do not accept.
+pub(crate) const REFUSED: &str = "the cluster refuses this node's certificate, as after a rotation of \
+    its CA: run here what `kijabi token create --print-join-command` prints; its pods stay";
 
 /// The files of one node.
 #[derive(Clone, Debug)]
@@ -59,6 +63,28 @@ impl NodeIdentity {
         let text = self.read("ca.crt").with_context(lost)?;
         super::pem::certificates(&text).with_context(lost)?;
         Ok(text)
+    }
+
+    pub(crate) fn put_ca(&self, ca_pem: &str) -> anyhow::Result<()> {
+        self.put("ca.crt", ca_pem)
+    }
+
+    /// Whether the CA that signs now, the first of the bundle, has issued the certificate.
+    fn is_of_current_ca(&self, name: &str) -> bool {
+        let read = |name| self.read(name).unwrap_or_default();
+        is_issued_by(&read(name), &read("ca.crt"))
+    }
+
+    /// Whether that holds for both certificates.
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_of_current_ca("client.pem") && self.is_of_current_ca("serving.crt")
+    }
+
+    /// Whether the API at `server` answers that it does not know this node's certificate.
+    pub(crate) async fn is_refused(&self, server: SocketAddr) -> bool {
+        let Ok(client) = self.client(server) else { return false };
+        let asked = client.list_core_api_versions().await;
+        matches!(asked, Err(kube::Error::Api(status)) if status.code == 401)
     }
 
     /// Keeps what a join has brought: the authority, and the certificate for the API servers.
@@ -151,13 +177,14 @@ impl NodeIdentity {
         let (node, address) = (&settings.node_name, settings.node_ip);
         let ca_pem = self.ca_pem()?;
         let now = clock::wall_ms() / 1_000;
-        if all || expiry::is_due(&self.path("client.pem"), now) {
+        let is_due = |name| expiry::is_due(&self.path(name), now) || !self.is_of_current_ca(name);
+        if all || is_due("client.pem") {
             let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await?;
             self.put_client(&signed, &ca_pem)?;
         }
         let serving = self.path("serving.crt");
         let fits = self.can_serve() && expiry::has_address(&serving, address);
-        if all || !fits || expiry::is_due(&serving, now) {
+        if all || !fits || is_due("serving.crt") {
             let client = self.client(server)?;
             announce(&client, settings).await?;
             let signed = csr::sign(&client, node, Purpose::Serving(address)).await?;

@@ -136,7 +136,7 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     }
     ensure!(
         !args.secrets_encryption || encryption::find(&data.join(up::PKI_FOLDER)).is_some(),
-        "this cluster was made without --secrets-encryption; docs/cluster.md says how to turn it on"
+        "this cluster was made without --secrets-encryption: kijabi secrets-encrypt enable"
     );
     cluster_backup::put_in_place(data)?;
     Ok(settings)
@@ -207,6 +207,7 @@ fn first_machine(
             node_monitor_grace_period: args.node_monitor_grace_period.clone(),
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
+            floating_address: None,
         };
         (cluster, Vec::new(), None)
     };
@@ -216,6 +217,10 @@ fn first_machine(
     let mut settings = machine_settings(&machine, cluster)?;
     if let Some(endpoint) = &args.control_plane_endpoint {
         settings.cluster.control_plane_endpoint = Some(endpoint.clone());
+    }
+    if let Some(floating) = args.floating_address {
+        super::address::check_floating(floating, settings.node_ip)?;
+        settings.cluster.floating_address = Some(floating);
     }
     settings.control_plane = Some(plane);
     settings.restored_from = time;

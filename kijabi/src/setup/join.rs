@@ -97,11 +97,8 @@ async fn follow_cluster(
     if servers.known(&settings.api_servers).contains(&server) {
         return Ok(());
     }
-    let (_, ca_pem) = discover(args).await?;
-    ensure!(
-        ca_pem == NodeIdentity::new(data).ca_pem()?,
-        "this machine belongs to another cluster than that at {server}; `kijabi reset` takes it out"
-    );
+    let (verified, _) = discover(args).await?;
+    check_same_cluster(&verified, &NodeIdentity::new(data).ca_pem()?).await?;
     settings.api_servers = vec![server];
     settings.save(data)?;
     crate::run::down::stop_running(data).await?;
@@ -128,7 +125,7 @@ async fn take_address(
     Ok(())
 }
 
-/// Gets a new certificate by the token, for a worker whose own has expired or is lost.
+/// Gets a new certificate by the token, for a worker whose own has expired, is lost or is refused.
 async fn replace_expired_certificate(
     args: &flags::Join,
     data: &Path,
@@ -136,19 +133,28 @@ async fn replace_expired_certificate(
 ) -> anyhow::Result<()> {
     let identity = NodeIdentity::new(data);
     let known = identity.ca_pem().ok();
-    if identity.can_authenticate() && known.is_some() {
+    let is_usable = identity.can_authenticate() && known.is_some();
+    if is_usable && !identity.is_refused(resolve(&args.server).await?).await {
         return Ok(());
     }
     let (server, ca_pem) = discover(args).await?;
-    ensure!(
-        known.is_none_or(|known| known == ca_pem),
-        "this machine belongs to another cluster than that at {server}; `kijabi reset` takes it out"
-    );
+    if let Some(known) = known {
+        check_same_cluster(&server, &known).await?;
+    }
     let client = bootstrap_client(&server, &ca_pem, &args.token.parse()?)?;
     identity.put_client(&csr::sign(&client, node, Purpose::Client).await?, &ca_pem)?;
     say(format_args!("[join] the cluster has replaced this node's expired certificate"));
     crate::run::down::stop_running(data).await?;
     Ok(())
+}
+
+/// The server's chain leads to the CA that the machine knows, also if that has been rotated since.
+async fn check_same_cluster(server: &str, known: &str) -> anyhow::Result<()> {
+    discovery::verify_server(server, known).await.with_context(|| {
+        format!(
+            "this machine belongs to another cluster than that at {server}; `kijabi reset` takes it out"
+        )
+    })
 }
 
 /// The cluster's CA, and the `HOST:PORT` that the server's certificate is valid for: its address, or
@@ -248,7 +254,8 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
 async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let Examined { mut settings, server, ca_pem, client } = examine(args, data).await?;
     let _held = super::lock::hold(data)?;
-    if settings.cluster.control_plane_endpoint.is_some() {
+    let cluster = &settings.cluster;
+    if cluster.control_plane_endpoint.is_some() || cluster.floating_address.is_some() {
         let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
         settings.api_servers = servers_behind(&server, &ca_pem, &signed).await?;
     }

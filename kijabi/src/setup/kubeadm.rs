@@ -4,7 +4,7 @@
 //! `kubeadm-certs`. The third one is for kubelets alone, which `kubeadm join` starts with it.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -32,6 +32,8 @@ const MANAGER: &str = "kijabi-init";
 const GRACE_PERIOD: &str = "node-monitor-grace-period";
 /// The flag of kube-apiserver that names an issuer of tokens.
 const ISSUER: &str = "service-account-issuer";
+/// The key in `kubeadm-config` for what kubeadm does not have.
+const FLOATING_ADDRESS: &str = "floatingAddress";
 /// Where the cluster's DNS stands among the addresses of services.
 const DNS_ADDRESS: u32 = 10;
 /// How long uploaded keys stay in the cluster, as with kubeadm.
@@ -118,6 +120,7 @@ pub(crate) async fn publish(
     cluster: &Cluster,
 ) -> anyhow::Result<()> {
     let endpoint = cluster.control_plane_endpoint.as_deref();
+    let server = cluster.floating_address.map_or(server, |it| (it, server.port()).into());
     let server = endpoint.map_or_else(|| server.to_string(), str::to_owned);
     let kubeconfig = json!({
         "apiVersion": "v1",
@@ -144,9 +147,11 @@ pub(crate) async fn publish(
 
     let configuration = configuration(cluster, server);
     let configuration = serde_saphyr::to_string(&configuration).context("the configuration")?;
+    let mut data = BTreeMap::from([("ClusterConfiguration".to_owned(), configuration)]);
+    data.extend(cluster.floating_address.map(|it| (FLOATING_ADDRESS.to_owned(), it.to_string())));
     let config = ConfigMap {
         metadata: named("kube-system", "kubeadm-config"),
-        data: Some(BTreeMap::from([("ClusterConfiguration".to_owned(), configuration)])),
+        data: Some(data),
         ..ConfigMap::default()
     };
     apply(Api::namespaced(client.clone(), "kube-system"), &config).await?;
@@ -221,7 +226,11 @@ fn kubelet(cluster: &Cluster) -> anyhow::Result<Value> {
 pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let config = maps.get("kubeadm-config").await.context("cannot read kubeadm-config")?;
-    let text = config.data.unwrap_or_default().remove("ClusterConfiguration");
+    let mut data = config.data.unwrap_or_default();
+    let floating =
+        data.get(FLOATING_ADDRESS).map(|address| address.parse::<Ipv4Addr>()).transpose();
+    let floating_address = floating.context("in floatingAddress of kubeadm-config")?;
+    let text = data.remove("ClusterConfiguration");
     let text = text.context("kubeadm-config has no ClusterConfiguration")?;
     let configuration: ClusterConfiguration =
         serde_saphyr::from_str(&text).context("in kubeadm-config")?;
@@ -230,6 +239,7 @@ pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     let endpoint = Some(configuration.control_plane_endpoint);
     Ok(Cluster {
         control_plane_endpoint: endpoint.filter(|it| shared.iter().any(|name| name == host_of(it))),
+        floating_address,
         pod_network_cidr: configuration.networking.pod_subnet,
         service_cidr: configuration.networking.service_subnet,
         service_dns_domain: configuration.networking.dns_domain,
@@ -324,6 +334,7 @@ mod tests {
             node_monitor_grace_period: None,
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
+            floating_address: None,
         };
         let told = kubelet(&cluster).unwrap();
         assert_eq!(

@@ -36,6 +36,7 @@ const OWN: [(&str, &[&str]); 7] = [
             up::ADMIN_KUBECONFIG,
             "local.conf",
             "api-servers.json",
+            super::place::FILE,
             "holder",
             "store.begun",
             "store.sock",
@@ -52,8 +53,16 @@ const OWN: [(&str, &[&str]); 7] = [
         ],
     ),
 ];
-const KEYS: &[&str] =
-    &["*.crt", "*.key", "*.crt.new", "*.old", "sa.pub", ".lock", super::encryption::FILE];
+const KEYS: &[&str] = &[
+    "*.crt",
+    "*.key",
+    "*.crt.new",
+    "*.cross",
+    "*.old",
+    "sa.pub",
+    ".lock",
+    super::encryption::FILE,
+];
 /// Where the data of `local-path` volumes is.
 pub(crate) const VOLUMES: &str = "agent/volumes";
 

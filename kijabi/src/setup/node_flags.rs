@@ -58,6 +58,11 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     if is_plain && is_name { Ok(whole) } else { Err(wrong()) }
 }
 
+/// `HOST:PORT`, with the port.
+pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
+    endpoint(text).ok().filter(|whole| whole == text).ok_or_else(|| "expected HOST:PORT".to_owned())
+}
+
 /// The host of `HOST:PORT`, as a certificate has it.
 pub(crate) fn host_of(endpoint: &str) -> &str {
     endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']'])

@@ -11,6 +11,7 @@ use k8s_openapi::ByteString;
 use kijabi_common::rng;
 use kijabi_pki::write_private;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
 
 /// The files that every machine of the control plane must have the same, and their names in the
 /// Secret.
@@ -24,8 +25,13 @@ const FILES: [(&str, &str); 6] = [
 ];
 
 /// Files that are shared if the cluster has them, under their own names.
-const OPTIONAL_FILES: [&str; 4] =
-    ["client-ca.crt", "front-proxy-ca.crt", "front-proxy-ca.key", super::encryption::FILE];
+const OPTIONAL_FILES: [&str; 5] = [
+    "ca.cross",
+    "client-ca.crt",
+    "front-proxy-ca.crt",
+    "front-proxy-ca.key",
+    super::encryption::FILE,
+];
 
 /// The key of one upload: 64 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq)]
@@ -40,11 +46,20 @@ impl CertificateKey {
         Self(key)
     }
 
+    /// A key that all control plane machines of a cluster have, and that no rotation changes.
+    pub(crate) fn of_cluster(pki: &Path) -> anyhow::Result<Self> {
+        let path = pki.join("sa.key");
+        let secret =
+            std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), b"kijabi rotation");
+        Ok(Self(derived.as_ref().try_into()?))
+    }
+
     fn aead(&self) -> LessSafeKey {
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &self.0).expect("the key has 32 bytes"))
     }
 
-    fn seal(&self, text: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal(&self, text: &[u8]) -> Vec<u8> {
         let mut nonce = [0; NONCE_LEN];
         rng::fill(&mut nonce);
         let mut sealed = text.to_vec();
@@ -58,7 +73,7 @@ impl CertificateKey {
         [nonce.as_slice(), &sealed].concat()
     }
 
-    fn open(&self, sealed: &[u8]) -> anyhow::Result<Vec<u8>> {
+    pub(crate) fn open(&self, sealed: &[u8]) -> anyhow::Result<Vec<u8>> {
         let wrong = "the certificate key does not fit, or the uploaded certificates were damaged";
         let Some((nonce, text)) = sealed.split_first_chunk::<NONCE_LEN>() else { bail!(wrong) };
         let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), text.to_vec());

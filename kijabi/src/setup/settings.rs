@@ -4,7 +4,7 @@
 //! reads. People may edit it; unknown keys are an error, because a misspelled one would be ignored.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -30,7 +30,7 @@ pub(crate) struct Settings {
     pub(crate) node_name: String,
     /// The machine's address for the others.
     pub(crate) node_ip: IpAddr,
-    /// Whether a worker moves to a new address when it loses that one.
+    /// Whether a worker that loses that one may also move to another interface.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follow_node_ip: bool,
     /// Labels that the node gives itself.
@@ -88,6 +88,9 @@ pub(crate) struct Cluster {
     /// `HOST:PORT` of a load balancer or DNS name for all API servers, which `admin.conf` names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) control_plane_endpoint: Option<String>,
+    /// An address that one control plane machine at a time answers for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) floating_address: Option<Ipv4Addr>,
 }
 
 /// A machine's part of the control plane.
@@ -208,14 +211,20 @@ impl Settings {
     pub(crate) fn api_names(&self) -> Vec<String> {
         let own = self.control_plane.iter().flat_map(|plane| plane.cert_extra_sans.clone());
         let shared = self.cluster.control_plane_endpoint.as_deref().map(super::node_flags::host_of);
-        own.chain(shared.map(str::to_owned)).collect()
+        let floating = self.cluster.floating_address.map(|address| address.to_string());
+        own.chain(shared.map(str::to_owned)).chain(floating).collect()
     }
 
-    /// The administrator's kubeconfig, for the control plane endpoint if there is one.
+    /// The administrator's kubeconfig, for the control plane endpoint or floating address if there is
+    /// one.
     pub(crate) fn admin_kubeconfig(&self, pki: &kijabi_pki::Pki) -> anyhow::Result<String> {
-        Ok(match &self.cluster.control_plane_endpoint {
-            Some(endpoint) => pki.admin_kubeconfig_via(endpoint)?,
-            None => pki.admin_kubeconfig()?,
+        let port = self.plane()?.bind_port;
+        Ok(match (&self.cluster.control_plane_endpoint, self.cluster.floating_address) {
+            (Some(endpoint), _) => pki.admin_kubeconfig_via(endpoint)?,
+            (None, Some(floating)) => {
+                pki.admin_kubeconfig_via(SocketAddr::from((floating, port)))?
+            }
+            (None, None) => pki.admin_kubeconfig()?,
         })
     }
 
@@ -266,6 +275,7 @@ mod tests {
             node_monitor_grace_period: None,
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
+            floating_address: None,
         };
         Settings::new("m1".into(), IpAddr::from([192, 0, 2, 1]), cluster)
     }

@@ -69,7 +69,7 @@ fn the_doctor_finds_a_path_that_drops_large_packets(lab: &Lab) {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     };
     // The disk and the clocks depend on the load of the machine that runs the test.
-    let well = ["ok    service", "ok    dns", "ok    node agents", "reach pods on 1 other"];
+    let well = ["ok    service", "ok    dns", "ok    node agents", "ok    pod network"];
     until("working paths", doctor, |said| well.iter().all(|line| said.contains(line)));
     let nft = |rules: &str| assert!(lab.run("w1-k8s", &["nft", rules]).status.success());
     nft("add table ip narrow; add chain ip narrow c { type filter hook prerouting priority 0; }; \

@@ -93,7 +93,8 @@ impl TokenKeys {
 
     /// The names of the ways in which tokens are signed.
     pub fn algorithms(&self) -> Vec<&'static str> {
-        let mut names: Vec<_> = self.keys.iter().map(|key| key.verifier.algorithm().name()).collect();
+        let mut names: Vec<_> =
+            self.keys.iter().map(|key| key.verifier.algorithm().name()).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -118,7 +119,8 @@ impl TokenKey {
     }
 
     fn jwk(&self) -> Value {
-        let mut key = json!({"use": "sig", "kid": self.id, "alg": self.verifier.algorithm().name()});
+        let mut key =
+            json!({"use": "sig", "kid": self.id, "alg": self.verifier.algorithm().name()});
         let mut put = |name: &str, bytes: &[u8]| key[name] = URL_SAFE_NO_PAD.encode(bytes).into();
         if let Some((curve, bytes)) = self.curve {
             // An uncompressed point: the byte 4, then x and y.

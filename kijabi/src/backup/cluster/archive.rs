@@ -289,6 +289,7 @@ mod tests {
             node_monitor_grace_period: Some("20s".into()),
             service_account_issuers: vec!["https://issuer".into()],
             control_plane_endpoint: None,
+            floating_address: None,
         };
         Contents {
             description: Description::new("m1", cluster, vec!["api.example.org".into()]),

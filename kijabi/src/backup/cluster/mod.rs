@@ -31,7 +31,7 @@ use crate::member::Access;
 use crate::member::client::Client as StoreClient;
 use crate::run::up;
 use crate::setup::settings::Settings;
-use crate::setup::{lock, say, sealed};
+use crate::setup::{encryption, lock, say, sealed};
 use archive::Contents;
 pub(crate) use archive::{Description, describe, is_backup, verify};
 use bucket::Bucket;
@@ -183,10 +183,16 @@ pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::
 /// Verifies that a backup is whole and of this machine's cluster, and returns when it was made.
 pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     let contents = verify(backup)?;
-    let key = contents.files.get("pki/ca.key").context("the backup has no CA")?;
-    sealed::check_free(&data.join(up::PKI_FOLDER), "ca.key", key).ok().context(
-        "this is a backup of another cluster: `kijabi reset`, then `kijabi init --from-backup`",
-    )?;
+    // The CA may have been rotated since.
+    let is_own = |file: &str| {
+        let key = contents.files.get(&format!("pki/{file}"));
+        let found = std::fs::read(data.join(up::PKI_FOLDER).join(file)).unwrap_or_default();
+        key.is_some_and(|key| *key == found || (found.is_empty() && file == "ca.key"))
+    };
+    anyhow::ensure!(
+        is_own("ca.key") || is_own("sa.key"),
+        "this is a backup of another cluster: `kijabi reset`, then `kijabi init --from-backup`"
+    );
     Ok(contents.description.time)
 }
 
@@ -199,7 +205,12 @@ pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyh
         for (name, text) in &mut files {
             // It may be newer, such as an encryption configuration with one more key.
             if let Some(found) = std::fs::read(pki.join(name)).ok().filter(|it| !it.is_empty()) {
-                *text = found;
+                let is_keys = name == encryption::FILE;
+                let merged = is_keys.then(|| encryption::with_keys_of(&found, text)).flatten();
+                if let Some(merged) = &merged {
+                    kijabi_pki::write_private(&pki.join(name), merged)?;
+                }
+                *text = merged.unwrap_or(found);
             }
         }
         sealed::write_files(&pki, &files)

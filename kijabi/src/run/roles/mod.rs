@@ -51,11 +51,16 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Run(args) => component::run(|shutdown| super::machine::run(args, shutdown)),
         Command::Reset(args) => component::run(|_| setup::reset(args)),
         Command::Status(args) => component::run(|_| setup::status(args)),
-        Command::Doctor(args) => component::run(|_| setup::doctor(args)),
+        Command::Doctor(args) => component::run(|stop| setup::doctor(args, stop)),
         Command::Recover(args) => component::run(|_| setup::recover(args)),
         Command::Remove(args) => component::run(|_| setup::remove(args)),
         Command::Token(args) => component::run(|_| setup::token(args)),
-        Command::Certs(args) => component::run(|_| setup::certs(args)),
+        Command::Certs(args) => {
+            component::run(|stop| setup::interruptible(stop, setup::certs(args)))
+        }
+        Command::SecretsEncrypt(args) => component::run(|stop| {
+            setup::interruptible(stop, setup::rotation::secrets_encrypt(args))
+        }),
         Command::Apiserver(args) => component::run(|shutdown| apiserver::run(*args, shutdown)),
         Command::Scheduler(args) => component::run(|shutdown| scheduler(args, shutdown)),
         Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),

@@ -13,6 +13,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 
+use super::vantage::Vantage;
 use super::{host, verdict};
 use crate::setup::init;
 
@@ -22,29 +23,34 @@ const PODS_MAX: u32 = 500;
 /// Nodes stamp their Leases with their own clocks, every 10 s.
 const LEASE_AGE_SECONDS: std::ops::RangeInclusive<i64> = -2..=20;
 
-async fn ready_nodes(client: &Client) -> anyhow::Result<Vec<String>> {
+pub(super) async fn ready_nodes(client: &Client) -> anyhow::Result<Vec<String>> {
     let some = ListParams::default().limit(NODES_MAX);
     let nodes = Api::<Node>::all(client.clone()).list(&some).await?;
     Ok(nodes.iter().filter(|node| init::ready(node).is_ok()).map(Node::name_any).collect())
 }
 
-/// Tries one running pod of each other node.
-pub(super) async fn pod_network(client: &Client, own: &str) -> anyhow::Result<String> {
-    let elsewhere = format!("status.phase=Running,spec.nodeName!={own}");
-    let some = ListParams::default().fields(&elsewhere).limit(PODS_MAX);
-    let pods = Api::<Pod>::all(client.clone()).list(&some).await?;
+/// Tries one pod of each other node: the doctor's own, or any that runs if it has none.
+pub(super) async fn pod_network(
+    client: &Client,
+    (from, own): (&Vantage, &str),
+    mut pods: Vec<Pod>,
+) -> anyhow::Result<String> {
+    if pods.is_empty() {
+        let some = ListParams::default().fields("status.phase=Running").limit(PODS_MAX);
+        pods = Api::<Pod>::all(client.clone()).list(&some).await?.items;
+    }
     let place = |pod: Pod| {
         let spec = pod.spec.filter(|spec| spec.host_network != Some(true))?;
-        Some((spec.node_name?, pod.status?.pod_ip?.parse().ok()?))
+        Some((spec.node_name.filter(|node| node != own)?, pod.status?.pod_ip?.parse().ok()?))
     };
     let places: BTreeMap<String, std::net::Ipv4Addr> = pods.into_iter().filter_map(place).collect();
-    let reached = join_all(places.values().copied().map(host::reach)).await;
+    let reached = join_all(places.values().map(|pod| host::reach(from, *pod))).await;
     let failed = places.iter().zip(reached).filter_map(|((node, pod), reached)| {
         Some(format!("pod {pod} on {node}: {:#}", reached.err()?))
     });
     let well = match places.len() {
         0 => "not tried: no pod runs on another node".to_owned(),
-        count => format!("full-size packets reach pods on {count} other nodes"),
+        count => format!("full-size packets from {} reach pods on {count} other nodes", from.name),
     };
     verdict(&failed.collect::<Vec<_>>(), well)
 }

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,10 +10,12 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use kijabi_apiserver::Ipv4Cidr;
 use kijabi_common::{clock, tasks};
 use rustix::fs::{Mode, OFlags};
+use rustix::net::SocketType;
 use tokio::io::Interest;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
+use super::vantage::Vantage;
 use crate::run::up;
 use crate::setup::settings::Settings;
 
@@ -54,17 +56,25 @@ fn api_service(settings: &Settings) -> anyhow::Result<Ipv4Addr> {
     range.nth(1).context("the service range is too small")
 }
 
-pub(super) async fn service(settings: &Settings) -> anyhow::Result<String> {
-    let address = api_service(settings)?;
-    ensure!(
-        matches!(timeout(ANSWER_MAX, TcpStream::connect((address, 443))).await, Ok(Ok(_))),
-        "the Service default/kubernetes ({address}:443) takes no connection: look for Kijabi's tables \
-         in `nft list tables`, and for a default route"
-    );
-    Ok(format!("{address}:443 takes connections"))
+/// Whether a TCP connection is accepted.
+pub(super) async fn connects(from: &Vantage, to: SocketAddr) -> anyhow::Result<bool> {
+    let socket = from.socket(SocketType::STREAM, None).context("cannot open a socket")?;
+    let socket = TcpSocket::from_std_stream(socket.into());
+    Ok(matches!(timeout(ANSWER_MAX, socket.connect(to)).await, Ok(Ok(_))))
 }
 
-pub(super) async fn dns(settings: &Settings) -> anyhow::Result<String> {
+pub(super) async fn service(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
+    let address = api_service(settings)?;
+    ensure!(
+        connects(from, (address, 443).into()).await?,
+        "the Service default/kubernetes ({address}:443) takes no connection from {}: look for \
+         Kijabi's tables in `nft list tables`, a default route, a firewall or a NetworkPolicy",
+        from.name
+    );
+    Ok(format!("{address}:443 takes connections from {}", from.name))
+}
+
+pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
     let servers = up::dns_address(&settings.cluster.service_cidr);
     let server = *servers.first().context("the service range has no room for DNS")?;
     let name = format!("kubernetes.default.svc.{}", settings.cluster.service_dns_domain);
@@ -75,11 +85,15 @@ pub(super) async fn dns(settings: &Settings) -> anyhow::Result<String> {
         query.extend(label.bytes());
     }
     query.extend([0, 0, 1, 0, 1]);
-    let socket = connect(server, 53).await?;
+    let socket = connect(from, server, 53).await?;
     socket.send(&query).await?;
     let mut answer = [0; 512];
     let Ok(Ok(length)) = timeout(ANSWER_MAX, socket.recv(&mut answer)).await else {
-        bail!("the cluster's DNS ({server}) does not answer: see the Service kube-system/kube-dns");
+        bail!(
+            "the cluster's DNS ({server}) does not answer {}: see the Service kube-system/kube-dns, \
+             the machine's firewall and NetworkPolicies",
+            from.name
+        );
     };
     let address = api_service(settings)?;
     let records = answer.get(query.len()..length).unwrap_or_default();
@@ -87,19 +101,19 @@ pub(super) async fn dns(settings: &Settings) -> anyhow::Result<String> {
         records.windows(4).any(|bytes| bytes == address.octets()),
         "the cluster's DNS ({server}) does not resolve {name} to {address}"
     );
-    Ok(format!("{server} resolves {name}"))
+    Ok(format!("{server} resolves {name} for {}", from.name))
 }
 
-async fn connect(address: IpAddr, port: u16) -> std::io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+async fn connect(from: &Vantage, address: IpAddr, port: u16) -> std::io::Result<UdpSocket> {
+    let socket = UdpSocket::from_std(from.socket(SocketType::DGRAM, None)?.into())?;
     socket.connect((address, port)).await?;
     Ok(socket)
 }
 
 /// Sends a small and a full-size packet to a pod, whose kernel answers "port unreachable". Returns
 /// the path's MTU.
-pub(super) async fn reach(pod: Ipv4Addr) -> anyhow::Result<usize> {
-    let socket = connect(pod.into(), CLOSED_PORT).await?;
+pub(super) async fn reach(from: &Vantage, pod: Ipv4Addr) -> anyhow::Result<usize> {
+    let socket = connect(from, pod.into(), CLOSED_PORT).await?;
     let mtu = rustix::net::sockopt::ip_mtu(&socket)? as usize;
     let is_answered = async |bytes: usize| {
         socket.send(&vec![0; bytes]).await?;

@@ -18,9 +18,9 @@ use kube::config::AuthInfo;
 use kube::{Api, Client, ResourceExt as _};
 use serde::Serialize;
 
-use super::identity::NodeIdentity;
+use super::identity::{NodeIdentity, REFUSED};
 use super::settings::Settings;
-use super::{address, api_client, expiry, init, layout, say, token};
+use super::{address, api_client, expiry, init, layout, rotation, say, token};
 use crate::backup::cluster::LastBackup;
 use crate::cli::machine as flags;
 use crate::member::survey::Survey;
@@ -44,6 +44,8 @@ struct Report {
     /// The one that ends first.
     certificate: Option<Certificate>,
     last_backup: Option<LastBackup>,
+    /// What is being rotated, and the command that goes on with it.
+    rotation: Option<&'static str>,
     /// Each with its remedy.
     problems: Vec<String>,
 }
@@ -117,6 +119,8 @@ impl Report {
         };
         let (store, (nodes, api_servers), last_backup) =
             tokio::join!(store, api, LastBackup::find(data, settings));
+        let is_served = nodes.is_some() && settings.is_some() && !is_worker;
+        let rotation = if is_served { soon(rotation::in_progress(data)).await } else { None };
         let certificates = expiry::all(data);
         let first = certificates.iter().min_by_key(|certificate| certificate.not_after);
         let mut report = Self {
@@ -138,12 +142,21 @@ impl Report {
                     .to_string(),
             }),
             last_backup,
+            rotation: rotation.flatten(),
             problems: Vec::new(),
         };
         let mut found: Vec<String> = Vec::new();
         found.extend(settings.and_then(|it| address::check(it).err()).map(|it| it.to_string()));
         let keys = layout::check_keys(data, settings.is_some());
         found.extend(keys.err().filter(|_| !is_worker).map(|it| it.to_string()));
+        if let Some(server) = report.api_servers.iter().find(|server| server.ready)
+            && is_worker
+            && report.nodes.is_none()
+        {
+            let identity = NodeIdentity::new(data);
+            let refused = tokio::time::timeout(ANSWER_MAX, identity.is_refused(server.address));
+            found.extend((refused.await == Ok(true)).then(|| REFUSED.to_owned()));
+        }
         found.extend(problems::find(&report, settings));
         found.extend(problems::of_certificates(&certificates));
         (report.healthy, report.problems) = (found.is_empty(), found);

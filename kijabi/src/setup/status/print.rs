@@ -45,6 +45,9 @@ pub(super) fn text(report: &Report) -> String {
         let last = report.last_backup.as_ref().map(|it| format!("{} ({})", it.time, it.location));
         add("Last backup:", last.unwrap_or_else(|| "none known to this machine".to_owned()));
     }
+    if let Some(rotation) = report.rotation {
+        add("Rotation:", rotation.to_owned());
+    }
     add("Health:", if report.healthy { "healthy" } else { "NOT HEALTHY" }.to_owned());
     lines.extend(report.problems.iter().map(|problem| format!("  - {problem}")));
     lines.join("\n")

@@ -106,7 +106,11 @@ pub(super) fn of_certificates(all: &[expiry::Certificate]) -> Vec<String> {
             Some(left) => format!("expires in {} days", left / 86_400),
             None => "has expired".to_owned(),
         };
-        let remedy = if it.is_renewed(all) { "kijabi certs renew" } else { "replace it" };
+        let remedy = match (it.is_renewed(all), it.is_authority) {
+            (true, _) => "kijabi certs renew",
+            (false, true) => "kijabi certs rotate-ca on a control plane machine",
+            (false, false) => "replace it",
+        };
         format!("{} {state}: {remedy}", it.path.display())
     };
     ending.map(line).collect()

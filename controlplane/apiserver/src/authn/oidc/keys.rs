@@ -155,7 +155,8 @@ impl Public {
         let keys = match self {
             Self::Rsa { n, e } => jws::Keys::rsa(algorithm, n, e),
             Self::Curve(curve, point) => {
-                let fits = matches!((curve.as_str(), name), ("P-256", "ES256") | ("P-384", "ES384"));
+                let fits =
+                    matches!((curve.as_str(), name), ("P-256", "ES256") | ("P-384", "ES384"));
                 jws::Keys::public(algorithm, point).filter(|_| fits)
             }
         };

@@ -53,7 +53,9 @@ impl Authenticator {
     /// Whether a token says that it is of this issuer.
     pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
         let token = Some(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).and_then(Token::parse);
-        token.and_then(|token| token.claims()).is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
+        token
+            .and_then(|token| token.claims())
+            .is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
     }
 
     /// Whose token this is, or why it does not hold.

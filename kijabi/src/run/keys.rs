@@ -1,0 +1,179 @@
+//! This machine's part in a rotation of the CAs or the encryption key (`setup::rotation`).
+//!
+//! Both functions resolve when the roles have to start anew with the files that they have written.
+//! A machine reports only what it runs with, so after that restart.
+
+use std::fmt::Debug;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
+use kijabi_apiserver::ApiServer;
+use kijabi_common::backoff::Backoff;
+use kijabi_pki::write_private;
+use kube::api::{Patch, PatchParams};
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, watch_object};
+use kube::{Api, Client};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::up;
+use crate::setup::description::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
+use crate::setup::identity::{NodeIdentity, REFUSED};
+use crate::setup::rotation::record::{self, Change, Record};
+use crate::setup::rotation::{FAILED, STAGE_ANNOTATION};
+use crate::setup::settings::Settings;
+use crate::setup::{discovery, encryption, init, token};
+
+const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(15) };
+
+#[derive(PartialEq)]
+enum Then {
+    Stay,
+    Restart,
+}
+
+/// Calls `act` with each state of an object, and again after a failure, until it asks for a restart.
+async fn follow<K>(api: Api<K>, name: &str, act: impl AsyncFn(Option<&K>) -> anyhow::Result<Then>)
+where
+    K: kube::Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let mut changes = watch_object(api, name).default_backoff().boxed();
+    let (mut latest, mut failures) = (None, 0);
+    loop {
+        tokio::select! {
+            change = changes.next() => match change {
+                Some(Ok(object)) => (latest, failures) = (object, 0),
+                Some(Err(watcher::Error::InitialListFailed(kube::Error::Api(status))
+                    | watcher::Error::WatchStartFailed(kube::Error::Api(status))))
+                    if status.code == 401 =>
+                {
+                    tracing::error!("{REFUSED}");
+                    continue;
+                }
+                // The roles report an API that cannot be reached.
+                Some(Err(_)) => continue,
+                None => return std::future::pending().await,
+            },
+            () = tokio::time::sleep(RETRY.jittered(failures)), if failures > 0 => {}
+        }
+        match act(latest.as_ref()).await {
+            Ok(Then::Restart) => return,
+            Ok(Then::Stay) => failures = 0,
+            Err(error) => {
+                // The first ones meet an API that is starting.
+                if RETRY.exact(failures) == RETRY.max {
+                    tracing::warn!("cannot follow the cluster's keys: {error:#}");
+                }
+                failures += 1;
+            }
+        }
+    }
+}
+
+async fn report(client: &Client, node: &str, annotation: &str, text: &str) -> anyhow::Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {annotation: text}}}));
+    let nodes: Api<Node> = Api::all(client.clone());
+    let patched = nodes.patch_metadata(node, &PatchParams::default(), &patch).await;
+    patched.map(drop).context("cannot annotate the Node")
+}
+
+/// Takes this control plane machine's turns.
+pub(super) async fn on_control_plane(
+    data: &Path,
+    settings: &Settings,
+    api: &ApiServer,
+    admin: &Client,
+) {
+    let (pki, name) = (data.join(up::PKI_FOLDER), &settings.node_name);
+    let act = async |secret: Option<&Secret>| {
+        let Some(secret) = secret else {
+            description::update_ca(admin, api.pki().ca_pem()).await?;
+            return Ok(Then::Stay);
+        };
+        let taken = async {
+            let record = Record::open(secret, &pki)?;
+            if !record.turns.contains(name) {
+                return Ok(None);
+            }
+            anyhow::Ok(Some((take_turn(&record, &pki, settings, api).await?, record.receipt())))
+        };
+        match taken.await {
+            Ok(None) => Ok(Then::Stay),
+            Ok(Some((Then::Restart, _))) => Ok(Then::Restart),
+            Ok(Some((Then::Stay, receipt))) => {
+                init::is_ready(&token::client(data).await?).await?;
+                report(admin, name, STAGE_ANNOTATION, &receipt).await?;
+                Ok(Then::Stay)
+            }
+            Err(error) => {
+                report(admin, name, STAGE_ANNOTATION, &format!("{FAILED}{error:#}")).await?;
+                Err(error)
+            }
+        }
+    };
+    follow(record::secrets(admin), record::NAME, act).await;
+}
+
+async fn take_turn(
+    record: &Record,
+    pki: &Path,
+    settings: &Settings,
+    api: &ApiServer,
+) -> anyhow::Result<Then> {
+    let mut writes = Vec::new();
+    match &record.change {
+        Change::Authorities(all) => {
+            for one in all {
+                writes.extend(one.writes(pki, record.stage)?);
+            }
+        }
+        Change::EncryptionKey(key) => {
+            writes = key.writes(&encryption::own_file(pki, settings)?, record.stage)?;
+        }
+    }
+    for (path, text) in &writes {
+        write_private(path, text.as_bytes())?;
+        tracing::info!(file = %path.display(), stage = ?record.stage, "written for a rotation");
+    }
+    match (&record.change, api.encryption()) {
+        (Change::Authorities(_), _) if writes.is_empty() => Ok(Then::Stay),
+        (Change::EncryptionKey(_), Some(encryption)) => {
+            encryption.reload().await.map_err(|why| anyhow!(why))?;
+            Ok(Then::Stay)
+        }
+        _ => Ok(Then::Restart),
+    }
+}
+
+/// Takes the cluster's bundle and certificates of its first CA. The roles run with `ca_pem`, and
+/// reach the API at `server`.
+pub(super) async fn on_worker(
+    files: &NodeIdentity,
+    settings: &Settings,
+    ca_pem: &str,
+    (client, server): (&Client, SocketAddr),
+) {
+    let was_current = files.is_current();
+    let act = async |map: Option<&ConfigMap>| {
+        let Some(wanted) = map.and_then(|map| map.data.as_ref()?.get(CA_KEY)) else {
+            return Ok(Then::Stay);
+        };
+        if wanted == ca_pem && was_current {
+            let fingerprint = description::fingerprint(ca_pem);
+            report(client, &settings.node_name, CA_ANNOTATION, &fingerprint).await?;
+            return Ok(Then::Stay);
+        }
+        discovery::verify_server(&server.to_string(), wanted).await?;
+        files.put_ca(wanted)?;
+        files.request(settings, server, false).await?;
+        ensure!(files.is_current(), "the cluster still signs with another CA");
+        tracing::info!("the cluster's CA has changed");
+        anyhow::Ok(Then::Restart)
+    };
+    follow(Api::namespaced(client.clone(), "kube-system"), CA_MAP, act).await;
+}

@@ -1,0 +1,178 @@
+//! Tells the cluster that a control plane machine has a new address.
+//!
+//! The store's members are told through one that has a quorum. Workers learn it from the API; for
+//! those that reach no API server any more, the machine sends a hint to UDP port 10250. A hint is only
+//! a reason to look: the worker believes the certificate that it finds there.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::ListParams;
+use kube::{Api, Client};
+use tokio::net::UdpSocket;
+use tokio::time::{sleep, timeout};
+
+use super::balancer::Balancer;
+use super::probe::{ANSWER_MAX, Health, Probe};
+use super::servers::Servers;
+use crate::member::Access;
+use crate::member::client::Client as StoreClient;
+use crate::member::survey::other_endpoints;
+use crate::setup::place::Place;
+use crate::setup::settings::Settings;
+use crate::setup::{description, init, pem};
+
+const ASK_MAX: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(1);
+/// What a hint begins with; the API server's port follows.
+const HINT: &[u8] = b"kijabi-api-server ";
+/// A worker that has lost the API counts as ready for a while: so many rounds go to all of them.
+const FIRST_ROUNDS: u32 = 30;
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LATER_PAUSE: Duration = Duration::from_secs(15);
+/// Nodes have certificates of the same CA for their addresses, but none for this name.
+const API_NAME: &str = "kubernetes.default.svc";
+
+/// Replaces a former address of this machine in its member's peer URL. The member cannot start before
+/// that, unless it leads; once it serves, its id is noted for the next time.
+pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
+    let own = Access::of_machine(data);
+    loop {
+        let noted = async {
+            let store = StoreClient::connect(&own).await?;
+            let mut place = Place::load(data);
+            place.member = Some(store.member_id().await?);
+            place.save(data)?;
+            update_member(&store, &place, settings).await
+        };
+        let place = Place::load(data);
+        let others = other_endpoints(data, settings).into_iter();
+        let others = others.filter(|_| !place.former.is_empty()).map(|url| own.at(vec![url]));
+        // One after the other: a second update would be refused while the first one is applied.
+        for other in others {
+            let told = async {
+                update_member(&StoreClient::connect(&other).await?, &place, settings).await
+            };
+            if matches!(timeout(ASK_MAX, told).await, Ok(Ok(()))) {
+                break;
+            }
+        }
+        if matches!(timeout(ASK_MAX, noted).await, Ok(Ok(()))) {
+            return pending().await;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn update_member(
+    store: &StoreClient,
+    place: &Place,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    let port = settings.plane()?.store_peer_port;
+    let url = |address: IpAddr| format!("https://{}", SocketAddr::new(address, port));
+    // By its id, not its name: another machine may have taken this one's place meanwhile.
+    let own = store.list().await?.into_iter().find(|member| Some(member.id) == place.member);
+    let Some(own) = own else { return Ok(()) };
+    if place.former.iter().any(|old| own.peer_ur_ls == [url(*old)]) {
+        store.update(own.id, vec![url(settings.node_ip)]).await?;
+        tracing::info!(url = url(settings.node_ip), "the store knows this machine's new address");
+    }
+    Ok(())
+}
+
+/// If this machine, whose API server is at `own`, has ever moved: corrects what those who join are
+/// told, and sends hints to the workers that may not know.
+pub(super) async fn tell_workers(data: &Path, admin: &Client, own: SocketAddr) -> Infallible {
+    let former = Place::load(data).former;
+    let former: Vec<_> = former.into_iter().map(|old| SocketAddr::new(old, own.port())).collect();
+    if former.is_empty() {
+        return pending().await;
+    }
+    let (mut rounds, mut is_described) = (0, false);
+    loop {
+        is_described =
+            is_described || description::update_address(admin, &former, own).await.is_ok();
+        match send_hints(admin, own, rounds < FIRST_ROUNDS).await {
+            Ok(()) => rounds = FIRST_ROUNDS.min(rounds + 1),
+            Err(error) => tracing::debug!("cannot tell the workers of this address: {error:#}"),
+        }
+        sleep(if rounds < FIRST_ROUNDS { FIRST_PAUSE } else { LATER_PAUSE }).await;
+    }
+}
+
+async fn send_hints(admin: &Client, own: SocketAddr, to_all: bool) -> anyhow::Result<()> {
+    let workers = ListParams::default().labels("!node-role.kubernetes.io/control-plane");
+    let workers = Api::<Node>::all(admin.clone()).list(&workers.match_any()).await?;
+    let socket = UdpSocket::bind((own.ip(), 0)).await?;
+    let hint = [HINT, &own.port().to_be_bytes()].concat();
+    let lost = workers.items.into_iter().filter(|node| to_all || init::ready(node).is_err());
+    for worker in lost.filter_map(agent_of) {
+        // One that cannot be reached gets the next.
+        let _ = socket.send_to(&hint, worker).await;
+    }
+    Ok(())
+}
+
+fn agent_of(node: Node) -> Option<SocketAddr> {
+    let status = node.status?;
+    let port = u16::try_from(status.daemon_endpoints?.kubelet_endpoint?.port).ok()?;
+    let address = status.addresses?.into_iter().find(|one| one.type_ == "InternalIP")?.address;
+    Some(SocketAddr::new(address.parse().ok()?, port))
+}
+
+/// On a worker: takes the API server of a hint, if no other one is ready.
+pub(super) async fn take_hints(
+    data: &Path,
+    settings: &Settings,
+    ca_pem: &str,
+    to: &Balancer,
+) -> Infallible {
+    if let Err(error) = listen(data, settings, ca_pem, to).await {
+        tracing::warn!("this node will not notice if all API servers move: {error:#}");
+    }
+    pending().await
+}
+
+async fn listen(
+    data: &Path,
+    settings: &Settings,
+    ca_pem: &str,
+    balancer: &Balancer,
+) -> anyhow::Result<()> {
+    let (port, probe) = (settings.kubelet_port, Probe::new(ca_pem)?);
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await;
+    let socket = socket.with_context(|| format!("cannot listen on UDP port {port}"))?;
+    let (servers, mut packet) = (Servers::new(data, None, &settings.node_name), [0; 64]);
+    loop {
+        let (length, from) = socket.recv_from(&mut packet).await?;
+        let Some(&[high, low]) = packet[..length].strip_prefix(HINT) else { continue };
+        let server = SocketAddr::new(from.ip(), u16::from_be_bytes([high, low]));
+        let mut known = servers.known(&settings.api_servers);
+        if known.contains(&server) {
+            continue;
+        }
+        let seen = join_all(known.iter().map(|one| probe.look(*one, ANSWER_MAX))).await;
+        if !seen.contains(&Health::Ready)
+            && matches!(timeout(ASK_MAX, is_api_server(server, ca_pem)).await, Ok(Ok(())))
+        {
+            tracing::info!(%server, "an API server has a new address");
+            known.push(server);
+            servers.take(&known, balancer);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn is_api_server(server: SocketAddr, ca_pem: &str) -> anyhow::Result<()> {
+    let mut config = kube::Config::new(format!("https://{server}").parse()?);
+    config.root_cert = Some(pem::certificates(ca_pem)?);
+    config.tls_server_name = Some(API_NAME.to_owned());
+    init::is_ready(&Client::try_from(config)?).await
+}

@@ -1,0 +1,122 @@
+//! Where this machine's address was when it last had it, kept in `address.json`.
+//!
+//! It tells a new address from one that the machine had all along: a machine that loses its address
+//! for a moment must not move to its second interface.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::process::Command;
+
+use kijabi_network::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub(super) const FILE: &str = "address.json";
+const FORMER_MAX: usize = 8;
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Place {
+    address: Option<IpAddr>,
+    prefix: u8,
+    device: String,
+    /// The device's other addresses.
+    others: Vec<Ipv4Addr>,
+    /// The machine's earlier addresses, the latest first.
+    pub(crate) former: Vec<IpAddr>,
+    /// The id of its store member.
+    pub(crate) member: Option<u64>,
+}
+
+/// A global IPv4 address of this machine.
+#[derive(Debug)]
+pub(crate) struct Assigned {
+    device: String,
+    pub(crate) net: Ipv4Net,
+}
+
+/// The machine's addresses; none if `ip` cannot tell.
+pub(crate) fn assigned() -> Vec<Assigned> {
+    let arguments = ["-j", "-4", "address", "show", "scope", "global"];
+    let program = kijabi_network::command::find("ip");
+    let output = program.and_then(|program| Command::new(program).args(arguments).output().ok());
+    let listed: Option<Vec<Value>> = output.and_then(|it| serde_json::from_slice(&it.stdout).ok());
+    let one = |device: &Value, info: &Value| {
+        let prefix = u8::try_from(info["prefixlen"].as_u64()?).ok()?;
+        let net = Ipv4Net::new(info["local"].as_str()?.parse().ok()?, prefix).ok()?;
+        Some(Assigned { device: device["ifname"].as_str()?.to_owned(), net })
+    };
+    let mut all = Vec::new();
+    for device in listed.iter().flatten() {
+        let infos = device["addr_info"].as_array().into_iter().flatten();
+        all.extend(infos.filter_map(|info| one(device, info)));
+    }
+    all
+}
+
+impl Place {
+    /// Nothing is known if the file is missing or damaged; the next start writes it anew.
+    pub(crate) fn load(data: &Path) -> Self {
+        let bytes = std::fs::read(data.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    pub(crate) fn save(&self, data: &Path) -> anyhow::Result<()> {
+        if *self == Self::load(data) {
+            return Ok(());
+        }
+        Ok(kijabi_pki::write_private(&data.join(FILE), &serde_json::to_vec(self)?)?)
+    }
+
+    /// Notes that the machine has `address`, if it is among `all`.
+    pub(super) fn note(&mut self, address: IpAddr, all: &[Assigned]) {
+        let Some(own) = all.iter().find(|one| address == one.net.addr()) else { return };
+        if let Some(old) = self.address.replace(address) {
+            self.former.insert(0, old);
+        }
+        self.former.retain(|old| *old != address);
+        self.former.truncate(FORMER_MAX);
+        let others = all.iter().filter(|one| one.device == own.device && one.net != own.net);
+        self.others = others.map(|one| one.net.addr()).collect();
+        (self.prefix, self.device) = (own.net.prefix_len(), own.device.clone());
+    }
+
+    /// The address that has taken the place of `lost` on its device.
+    pub(super) fn successor(&self, lost: IpAddr, all: &[Assigned]) -> Option<IpAddr> {
+        // A /32 beside an address with a subnet is somebody's floating address.
+        let fits = |net: &Ipv4Net| net.prefix_len() < 32 || self.prefix == 32;
+        let on_device = all.iter().filter(|one| one.device == self.device).map(|one| one.net);
+        let mut new = on_device.filter(fits).map(|net| net.addr());
+        let new = new.find(|one| !self.others.contains(one) && !one.is_link_local())?;
+        (self.address == Some(lost)).then_some(new.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all(text: &str) -> Vec<Assigned> {
+        let pairs = text.split_whitespace().filter_map(|word| word.split_once('='));
+        pairs.map(|(it, net)| Assigned { device: it.into(), net: net.parse().unwrap() }).collect()
+    }
+
+    #[test]
+    fn only_a_new_address_on_the_same_device_is_a_successor() {
+        let (old, new) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 7]));
+        let mut place = Place::default();
+        assert_eq!(place.successor(old, &all("a=192.0.2.7/24")), None, "nothing is known");
+        place.note(old, &all("a=192.0.2.1/24 a=192.0.2.2/24 b=198.51.100.1/24"));
+        for (now, expected) in [
+            ("a=192.0.2.2/24 b=198.51.100.1/24 b=198.51.100.2/24", None),
+            ("a=192.0.2.9/32 a=169.254.3.4/16", None),
+            ("a=192.0.2.2/24 a=192.0.2.7/24", Some(new)),
+        ] {
+            assert_eq!(place.successor(old, &all(now)), expected, "{now}");
+        }
+        for (address, former) in [(new, old), (new, old), (old, new)] {
+            place.note(address, &all(&format!("a={address}/24")));
+            assert_eq!(place.former, [former]);
+        }
+    }
+}
