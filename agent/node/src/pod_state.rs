@@ -1,7 +1,7 @@
 //! What kind of pod an object is, and how far it has come. Pure.
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-pub use kijabi_client::pods::has_ended;
+pub(crate) use kijabi_client::pods::has_ended;
 use kijabi_client::well_known::MIRROR;
 use kube::ResourceExt as _;
 
