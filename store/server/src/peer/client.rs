@@ -135,11 +135,14 @@ impl Peers {
             target: hexadecimal(target),
         };
         let (plain, activity) = (Arc::clone(&self.0.dial), self.0.activity.clone());
+        // Just before the channel's own limit, which would drop the attempt uncounted.
+        let limit = self.0.patience.connect * 9 / 10;
         let counting: Dial = Arc::new(move |url| {
             let (connecting, activity) = (plain(url), activity.clone());
             Box::pin(async move {
                 let began = clock::now();
-                let connected = connecting.await;
+                let connected = tokio::time::timeout(limit, connecting).await;
+                let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
                 if let Err(error) = &connected {
                     activity.failed(target, began, &words(error));
                 }
