@@ -13,3 +13,5 @@ def cluster():
     """One that has no machine yet, and whose commands are not interrupted."""
     with Lan() as lan:
         yield Cluster(lan, random.Random(0), interruptions=0)
+        for machine in lan.machines:
+            print(f"== {machine}", *machine.log.read_text().splitlines()[-30:], sep="\n")
