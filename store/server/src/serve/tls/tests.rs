@@ -335,7 +335,7 @@ fn what_cannot_be_used_is_said_at_the_start() {
     assert_eq!(
         start(&folder.member("good", Some("unusable"))),
         format!(
-            "{}: authority \"CN=weak\": {weak}; authority \"CN=p521\": {curve}",
+            "{}: CA \"CN=weak\": {weak}; CA \"CN=p521\": {curve}",
             path("unusable")
         )
     );
