@@ -44,6 +44,9 @@ const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
+    // With a hardened host's 077, pods that are not root could not use what the agent and containerd
+    // create for them. Private files are given their modes explicitly.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let paths = Paths::new(&config.data_dir);
     crate::format::check(&paths.data)?;
     let server = match &config.server {

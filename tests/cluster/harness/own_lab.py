@@ -56,6 +56,12 @@ def third_party(*path):
     return found
 
 
+def move_to(machine):
+    """Moves the calling thread into a machine's network. Halting that machine would kill the test."""
+    with open(f"/run/netns/{os.environ['KIJABI_LAB']}-{machine}") as namespace:
+        enter_network(namespace)
+
+
 def _registries(servers):
     """The settings of two registries with the same images: the tests push to the open one."""
     cert, key = f"{servers.directory}/registry.crt", f"{servers.directory}/registry.key"
@@ -98,8 +104,7 @@ def own_lab(*arguments, workers=1, network="", system="", place="/var/tmp"):
                 for config in registries:
                     on_lan.spawn(*lab.enter("lan"), "docker-registry", "serve", config)
                 on_lan.callback(enter_network, before)
-                with open(f"/run/netns/{os.environ['KIJABI_LAB']}-{lab.MASTER}") as master:
-                    enter_network(master)
+                move_to(lab.MASTER)
                 eventually(lambda: images.push("busybox:1"))
                 api = Api(lab.data(lab.MASTER).parent / "admin.conf").new_namespace()
                 with _explained(api):

@@ -7,7 +7,7 @@ import pytest
 
 from harness import eventually, lab, pod
 from harness.network import ROUTER
-from harness.own_lab import W1, own_lab, third_party
+from harness.own_lab import W1, move_to, own_lab, third_party
 from harness.pod_network import start_pair
 from harness.pods import container_status
 from harness.private_node import init_refusal
@@ -43,8 +43,9 @@ def check_user_without_privileges(api):
     api.configmaps.create({"metadata": {"name": "settings"}, "data": {"key": "value"}})
     api.persistentvolumeclaims.create(claim("disk"))
     volumes = {"settings": {"configMap": {"name": "settings"}}, "scratch": {"emptyDir": {}}, "disk": "disk"}
+    volumes["host"] = {"hostPath": {"path": "/var/log/new", "type": "DirectoryOrCreate"}}
     script = (
-        "set -e; cat /etc/hosts /etc/resolv.conf /etc/hostname /var/run/secrets/*/*/token >/dev/null; "
+        "set -e; ls /host; cat /etc/hosts /etc/resolv.conf /etc/hostname /var/run/secrets/*/*/token >/dev/null; "
         "echo | tee /scratch/file /disk/file /dev/shm/file >/dev/termination-log; cat /settings/key"
     )
     assert api.run(mounting("user", volumes, script, securityContext={"runAsUser": 1000})) == "value"
@@ -99,7 +100,9 @@ def test_a_data_directory_that_is_mounted_late():
         api.persistentvolumeclaims.create(claim("disk"))
         api.start(mounting("keeper", {"disk": "disk"}))
         api.exec("keeper", "echo kept >/disk/file; sync")
+        move_to("lan")
         lab.control("halt", MASTER)
+        move_to(MASTER)
         data, disk = lab.data(MASTER), lab.data(MASTER).with_name("disk")
         data.rename(disk)
         data.mkdir()
