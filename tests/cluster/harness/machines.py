@@ -21,7 +21,7 @@ from pathlib import Path
 from . import images
 from .lab import run
 from .pods import IMAGE
-from .private_node import _enter
+from .private_node import enter_network
 from .wait import eventually
 
 SUBNET = "192.168.1"
@@ -47,7 +47,7 @@ class Lan(contextlib.ExitStack):
     def __init__(self):
         super().__init__()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kj-")))
-        self.callback(_enter, self.enter_context(open("/proc/thread-self/ns/net")))
+        self.callback(enter_network, self.enter_context(open("/proc/thread-self/ns/net")))
         assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
         bridge = "link add lan address 02:00:00:00:01:00 type bridge"
         ip(bridge, f"addr add {SUBNET}.1/24 dev lan", "link set lan up")

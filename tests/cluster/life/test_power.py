@@ -56,5 +56,10 @@ def test_power_cut(cluster):
     assert survivors(cluster, master) == {"store": True, "volume": True}
     kept = set(cluster.load.kept)
     assert kept and kept <= cluster.load.list(api)[0]
-    # The kernel may just have written the pages by itself.
-    assert any(survivors(cluster, master) == {"store": False, "volume": False} for _ in range(3))
+    # The kernel may just have written the pages by itself, so there are several tries.
+    for _ in range(3):
+        # This call is not skipped: only the last writes are at stake.
+        master.run("sync --file-system $KIJABI_DATA")
+        if not any(survivors(cluster, master).values()):
+            return
+    raise AssertionError("writes survived without a sync: the disk drops nothing")
