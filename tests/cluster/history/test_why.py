@@ -109,11 +109,11 @@ def test_without_a_history_trace_works_and_the_others_say_so(hollow, sh):
 
 
 def test_real_containers(api, sh):
-    hungry = container("tail /dev/zero", resources={"limits": {"memory": "16Mi"}})
+    hungry = container("sleep 1; exec tail /dev/zero", resources={"limits": {"memory": "16Mi"}})
     unready = container(readinessProbe={"exec": {"command": ["sh", "-c", "echo cold; false"]}})
     for manifest in [
         pod("crashing", container(r"printf 'no \033[2Jdatabase\n'; exit 3")),
-        pod("hungry", hungry, restartPolicy="Never"),
+        pod("hungry", hungry),
         pod("unready", unready),
         pod("unpulled", container(image="busybox:absent")),
         mounting("unmounted", {"tls": {"secret": {"secretName": "certificate"}}}),

@@ -84,6 +84,7 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     let completion = "usr/share/bash-completion/completions/kijabi";
     for path in [
         "usr/bin/kijabi",
+        "usr/bin/kubectl-why",
         "usr/lib/systemd/system/kijabi.service",
         "usr/share/man/man1/kijabi-init.1.gz",
         "usr/share/zsh/vendor-completions/_kijabi",

@@ -137,7 +137,7 @@ impl Steps {
             self.add("deletion".into(), Some(stated), Stage::End, text);
         }
         if let phase @ ("Succeeded" | "Failed") = status.text("phase") {
-            let text = format!("the pod {} {}", phase.to_lowercase(), objects::reason(status));
+            let text = format!("phase {phase} {}", objects::reason(status));
             let stated = self.seen.or_else(|| self.all.iter().map(|step| step.time).max());
             let step = self.add("phase".into(), stated, Stage::End, text.trim_end().to_owned());
             warn(step, phase == "Failed");
@@ -202,11 +202,17 @@ impl Steps {
             _ => return,
         };
         let part = event["involvedObject"].text("fieldPath");
+        let name = part.split(['{', '}']).nth(1).unwrap_or_default();
+        // Events may be written late, but the first pull was before the first start.
+        let is_first_pull = stage == Stage::Pull && self.keys.insert(format!("{part}/{reason}"));
+        let start = self.all.iter().find(|it| it.stage == Stage::Start && it.run.0 == name);
+        let start = start.map(|it| it.time).filter(|it| is_first_pull && stated <= Some(*it));
         let key = format!("{part}/{reason}/{count}/{message}");
         if let Some(step) = self.add(key, stated, stage, message.to_owned()) {
+            step.time = step.time.min(start.unwrap_or(step.time));
             step.warning = is_warning;
             if message.ends_with("will be restarted") {
-                step.run.0 = part.split(['{', '}']).nth(1).unwrap_or_default().into();
+                step.run.0 = name.into();
             }
         }
     }
