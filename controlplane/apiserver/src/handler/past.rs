@@ -46,6 +46,7 @@ impl Handlers {
             }
             _ => {
                 let content_type = watch::content_type(&call)?;
+                let slot = self.watch_slot(&call.user)?;
                 let mut writer = EventWriter::new(call.kind.clone(), call.output.clone());
                 let is_new = options.resource_version.is_none_or(|version| version == Revision(0));
                 let initial =
@@ -56,7 +57,10 @@ impl Handlers {
                 }
                 // The past does not change.
                 let seconds = options.timeout_seconds.unwrap_or(WATCH_SECONDS_MIN);
-                let end = tokio::time::sleep(Duration::from_secs(seconds.min(WATCH_SECONDS_MAX)));
+                let end = async move {
+                    tokio::time::sleep(Duration::from_secs(seconds.min(WATCH_SECONDS_MAX))).await;
+                    drop(slot);
+                };
                 let events = futures::stream::iter(events).chain(futures::stream::pending());
                 let events = body::stream(events.take_until(end));
                 Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| events))

@@ -35,7 +35,7 @@ pub(super) fn slots() -> Arc<Shares<String>> {
 
 impl Handlers {
     /// The service accounts of a namespace count as one user, because its owner can create more.
-    fn watch_slot(&self, user: &User) -> Result<Option<Slot<String>>, ApiError> {
+    pub(super) fn watch_slot(&self, user: &User) -> Result<Option<Slot<String>>, ApiError> {
         if user.is_in(MASTERS) {
             return Ok(None);
         }
