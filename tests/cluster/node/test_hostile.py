@@ -11,6 +11,7 @@ from harness import condition, container, eventually, images, lab, pod
 from harness.pods import container_status
 from harness.private_node import NAME
 from harness.storage import mounting
+from harness.workloads import wait_event
 
 SETTINGS = {"podPidsLimit": 100}
 
@@ -52,6 +53,22 @@ def test_references_cannot_fill_the_agents_memory(solo):
     env = [{"name": f"V{n}", "value": f"$(V{n - 1})$(V{n - 1})"} for n in range(1, 27)]
     solo.pods.create(pod("p", container(env=[{"name": "V0", "value": "x"}, *env])))
     solo.pods.wait("p", lambda p: "is larger than" in container_status(p)["state"]["waiting"]["message"])
+
+
+def test_ports_times_addresses_cannot_fill_the_agents_memory(solo):
+    ports = [{"name": f"p{n}", "port": n} for n in range(1, 2001)]
+    addresses = [f"198.18.{n // 250}.{n % 250}" for n in range(5000)]
+    solo.services.create({"metadata": {"name": "wide"}, "spec": {"ports": ports, "externalIPs": addresses}})
+    assert "need 10008000 entries" in wait_event(solo, "wide", "TooManyRules")["message"]
+
+
+def test_peers_times_ports_cannot_hold_up_other_policies(solo):
+    solo.start(pod("selected", metadata={"labels": {"app": "selected"}}))
+    peers = [{"ipBlock": {"cidr": f"198.18.{n // 250}.{n % 250}/32"}} for n in range(3000)]
+    rules = [{"from": peers, "ports": [{"port": n} for n in range(1, 3001)]}]
+    spec = {"podSelector": {"matchLabels": {"app": "selected"}}, "ingress": rules}
+    solo.networkpolicies.create({"metadata": {"name": "long"}, "spec": spec})
+    assert "allow nothing" in wait_event(solo, "long", "TooManyRules")["message"]
 
 
 def test_followed_logs_and_idle_peers_leave_the_node_server_to_others(node, solo):

@@ -73,8 +73,9 @@ impl Handlers {
             .with_converted_fields(options.converted_fields)
             .with_bookmarks(options.bookmarks)
             .with_initial_end(marks_initial_end);
+        // The closure owns the slot for as long as the body lives.
         let pieces = stream.into_bytes().inspect(move |_| {
-            let _held = &slot;
+            let _ = &slot;
         });
         let mut response = http::Response::new(body::stream(pieces));
         *response.status_mut() = StatusCode::OK;
