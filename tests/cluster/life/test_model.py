@@ -1,8 +1,11 @@
 """The gate's share of the model of a cluster's life. `make prove` runs many seeds; see tools/life.py."""
 
+import pytest
+
 from life import model
 
 
+@pytest.mark.timeout(900)
 def test_a_master_is_replaced_and_the_quorum_lost():
     model.live(5, ["replace", "lose_quorum"])
 
