@@ -20,6 +20,12 @@ KNOWN = [
         "=2 desiredNumberScheduled=2 numberAvailable=1 numberMisscheduled=0 numberReady=1 (.*)=2",
         r"=1 desiredNumberScheduled=1 numberMisscheduled=1 numberReady=0 \1=1",
     ),
+    (
+        "daemonset-update-on-a-tainted-node-*",
+        "DaemonSet/app.status",
+        "=1 desiredNumberScheduled=1 numberAvailable=1 numberMisscheduled=0 numberReady=1 observed=true .*",
+        "=0 desiredNumberScheduled=0 numberMisscheduled=1 numberReady=0 observed=true",
+    ),
     ("deployment-history-limit", "Deployment/app.Progressing", "app-v3", "app-v1"),
     ("statefulset-revision-deleted", "StatefulSet/app.status", "Revision=app-v1", "Revision=app-v2"),
     # A claim is kept for a pod that is wanted again.

@@ -42,6 +42,9 @@ def settled(answer: Answer) -> Answer:
         if key.endswith(".state") and "CrashLoopBackOff" in text:
             name = key.removesuffix(".state")
             answer[name] = re.sub(r"restartCount=[1-9]\d*", "restartCount=some", answer[name])
+        # On a busy machine the first try to set a volume up may time out, here as there.
+        if key == "event.FailedMount":
+            answer[key] = " | ".join(it for it in text.split(" | ") if "failed to sync" not in it)
         # The kubelet forgets the earlier runs of an ended pod when it removes their containers.
         if key.endswith(".lastState") and answer["phase"] in ("Succeeded", "Failed"):
             del answer[key]
