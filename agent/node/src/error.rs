@@ -5,14 +5,17 @@
 
 use std::path::PathBuf;
 
-pub use kijabi_network::Error as HostError;
-
 /// An error of the agent as a whole.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A program, file or setting of the machine is missing or wrong.
-    #[error(transparent)]
-    Host(#[from] HostError),
+    /// A program the agent needs is not installed.
+    #[error("{program} is not installed: {hint}")]
+    Missing {
+        /// The program.
+        program: &'static str,
+        /// How to get it.
+        hint: &'static str,
+    },
     /// containerd did not come up.
     #[error("containerd does not answer on {socket}: {reason}; its log is {log}")]
     Containerd {
@@ -23,6 +26,25 @@ pub enum Error {
         /// Its log file.
         log: PathBuf,
     },
+    /// A file or folder could not be used.
+    #[error("{path}: {source}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// A command the agent ran failed.
+    #[error("{command}: {reason}")]
+    Command {
+        /// The command.
+        command: String,
+        /// Its exit and what it said.
+        reason: String,
+    },
+    /// A setting makes no sense.
+    #[error("{0}")]
+    Config(String),
     /// The runtime refused.
     #[error(transparent)]
     Runtime(#[from] crate::runtime::RuntimeError),
@@ -38,14 +60,27 @@ impl Error {
     /// Adds the path to an I/O error.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
-        move |source| HostError::File { path, source }.into()
+        move |source| Self::File { path, source }
     }
 
     pub(crate) fn config(message: String) -> Self {
-        HostError::Config(message).into()
+        Self::Config(message)
     }
 
     pub(crate) fn missing(program: &'static str, hint: &'static str) -> Self {
-        HostError::Missing { program, hint }.into()
+        Self::Missing { program, hint }
+    }
+}
+
+// The variants are repeated because they are part of this crate's released interface.
+impl From<kijabi_network::Error> for Error {
+    fn from(error: kijabi_network::Error) -> Self {
+        use kijabi_network::Error as Network;
+        match error {
+            Network::Missing { program, hint } => Self::Missing { program, hint },
+            Network::File { path, source } => Self::File { path, source },
+            Network::Command { command, reason } => Self::Command { command, reason },
+            Network::Config(message) => Self::Config(message),
+        }
     }
 }

@@ -58,7 +58,7 @@ pub use agent::run;
 pub use cgroups::missing_controllers;
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
-pub use error::{Error, HostError};
+pub use error::Error;
 use kijabi_network::dns;
 pub use kijabi_network::policies;
 

@@ -7,11 +7,11 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use crate::Error;
 use crate::command::version::Version;
 use crate::command::{command, require};
 use crate::packages::Package;
 use crate::runtime::cri::Cri;
-use crate::{Error, HostError};
 
 /// The first bytes of compressed archives, and the program that unpacks each.
 const COMPRESSIONS: [(&[u8], &str); 5] = [
@@ -63,7 +63,7 @@ pub async fn import_from(
     crate::runtime::durable::sync_soon(socket);
     let failed = |command: &str, said: &[u8]| {
         let reason = String::from_utf8_lossy(said).trim().to_owned();
-        Error::from(HostError::Command { command: command.to_owned(), reason })
+        Error::Command { command: command.to_owned(), reason }
     };
     match (fed, unpacked) {
         // A program that stops reading says why itself.

@@ -334,10 +334,7 @@ fn what_cannot_be_used_is_said_at_the_start() {
     assert_eq!(start(&folder.member("p521", None)), format!("{}: {curve}", path("p521.crt")));
     assert_eq!(
         start(&folder.member("good", Some("unusable"))),
-        format!(
-            "{}: CA \"CN=weak\": {weak}; CA \"CN=p521\": {curve}",
-            path("unusable")
-        )
+        format!("{}: CA \"CN=weak\": {weak}; CA \"CN=p521\": {curve}", path("unusable"))
     );
     assert_eq!(start(&folder.member("good", Some("mixed"))), "");
     let mut other = folder.member("good", None);
