@@ -243,7 +243,7 @@ mod tests {
             got,
             [
                 "endpoints[0].addresses",
-                "endpoints[1].addresses[0]",
+                "endpoints[1].addresses",
                 "endpoints[2].addresses[0]",
                 "endpoints[3].hostname",
                 "endpoints[3].hints.forZones[1].name",

@@ -24,11 +24,13 @@ pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError>
     let spec = object.get_or_null("spec");
     let mut errors = Vec::new();
     if old.is_none() {
-        let name = object.get_or_null("metadata").text("name");
         let wanted = format!("{}.{}", spec.get_or_null("names").text("plural"), spec.text("group"));
-        if !name.is_empty() && name != wanted {
-            let text = "must be spec.names.plural+\".\"+spec.group";
-            errors.push(FieldError::invalid("metadata.name", &name.into(), text));
+        for field in ["generateName", "name"] {
+            let name = object.get_or_null("metadata").text(field);
+            if !name.is_empty() && name != wanted {
+                let text = "must be spec.names.plural+\".\"+spec.group";
+                errors.push(FieldError::invalid(format!("metadata.{field}"), &name.into(), text));
+            }
         }
     }
     errors.extend(self::spec(spec));
