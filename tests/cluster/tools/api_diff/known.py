@@ -35,7 +35,7 @@ SINCE_1_34 = {
     "an Ingress's backend is required": r"^FIELDS ingress .* \| \[\(.*(must set one of resource|service.port: Required)",
     "drivers are told of serviceAccountTokenInSecrets": r"^WARNING driver .* \| \[\] \| .*serviceAccountTokenInSecrets",
     "columns": r"^OBJECT (account|seeds.example.com) table",
-    "fields of allocation results": r"^OBJECT claim status .* \| \S+\.(allocationTimestamp|binding\w+|shareID)=<absent>",
+    "fields of allocation results": r"^OBJECT claim status .* \| \S+\.(allocationTimestamp|binding\w+|shareID)=<absent>|^STRICT claim status \S+shareID=",
     "devices are optional": r"^OBJECT .* \| .spec.devices=null \| .spec.devices=<absent>$",
     "formats of names and numbers": r"for format k8s-\w+-name|schema format k8s-|Checked value must be of type",
     "CEL's list functions": r"^LAX (rule|policy) compiles: .*undeclared reference to '(sort|sortBy|slice|flatten|distinct|reverse|lists|range)'",
@@ -55,7 +55,7 @@ DOCUMENTED = {
     "odd paths": r"\| 400 invalid name or namespace",
     "an empty list or map": r"^OBJECT .* \| \S+=null \| \S+=\[\]$|^(LAX|OBJECT|MANAGED) [^|]*(=\[\]|=\{\}|caBundle=\"\"|managedFields: \[\]\}*) \| "
     r"(422 .*(cannot be set|may not be set for Res|at least one Policy|is immutable when)|.metadata.generation=2|.metadata.managedFields=<absent>|=\[\"m \"\])",
-    "status that controllers write": r"^OBJECT policy .* \| .status.observedGeneration=<absent>|^(OBJECT|MANAGED) cidr .*(service-cidr-finalizer|Service CIDR is ready)",
+    "status that controllers write": r"^OBJECT policy .* \| .status.observedGeneration=<absent>|^(OBJECT|MANAGED) cidr .*(service-cidr-finalizer|Service CIDR is ready)|^OBJECT cidr delete",
     "node ports in a dry run": r"^(STRICT|FIELDS) svc.*ort=.*provided port is not in the valid range",
     "requests that Kubernetes answers with 500": r"^(CODE|LAX) .* \| 500 .* \| (4\d\d |200$)",
     "a patch with another `uid`": r"^CODE .*uid: other.*Precondition failed: UID",

@@ -9,6 +9,8 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+from harness import eventually
+
 from .client import MERGE, Answer, Json, Side, ok
 from .compare import message, normal
 from .mutations import FieldPath, changed, seeds, value_at
@@ -35,6 +37,18 @@ def read() -> list[Json]:
     return [json.loads(line) for line in FILE.read_text().splitlines()[1:]]
 
 
+def store(side: Side, collection: str, item: Json) -> Json:
+    """Creates an object. A definition's names are fixed only once it is established, so that is awaited."""
+    stored = side("POST", collection, item).body
+
+    def established() -> Json:
+        latest = side("GET", f"{collection}/{item['metadata']['name']}").body
+        states = [(one["type"], one["status"]) for one in latest["status"]["conditions"] or []]
+        return ("Established", "True") in states and latest
+
+    return eventually(established) if item["kind"] == "CustomResourceDefinition" else stored
+
+
 def replay(side: Side, lines: list[Json]) -> Iterator[tuple[Json, list[Json], str]]:
     """Sends each line's request to a new server, and yields the line, the outcome and the message."""
     make_namespace(side, NAMESPACE)
@@ -48,7 +62,7 @@ def replay(side: Side, lines: list[Json]) -> Iterator[tuple[Json, list[Json], st
             if verb == "create":
                 answer = side("POST", f"{collection}?dryRun=All", changed(item, path, value))
             else:
-                stored = stored or side("POST", collection, item).body
+                stored = stored or store(side, collection, item)
                 target, extra = (f"{url}/status", {"status": status}) if verb == "status" else (url, {})
                 while True:
                     answer = side("PUT", f"{target}?dryRun=All", changed(stored | extra, path, value))
