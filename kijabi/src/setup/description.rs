@@ -67,6 +67,17 @@ pub(crate) async fn update_address(
     edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
 }
 
+/// Names the API server `stays` in place of those on the machines with these store peer URLs, which
+/// have left. No worker gets a serving certificate for an address that is named as an API server's.
+pub(crate) async fn forget_machines(client: &Client, peer_urls: &[String], stays: SocketAddr) {
+    let peers = peer_urls.iter().filter_map(|url| url.strip_prefix("https://")?.parse().ok());
+    let former: Vec<_> =
+        peers.map(|peer: SocketAddr| SocketAddr::new(peer.ip(), stays.port())).collect();
+    if let Err(error) = update_address(client, &former, stays).await {
+        super::say(format_args!("cluster-info may still name a machine that has left: {error:#}"));
+    }
+}
+
 /// Changes one value of a ConfigMap, if it is there.
 async fn edit(
     client: &Client,

@@ -14,7 +14,7 @@ use kijabi_pki::write_private;
 use kijabi_server::Member;
 
 use super::settings::Settings;
-use super::{address, confirm, init, layout, lock, say, service, store_args};
+use super::{address, confirm, description, init, layout, lock, say, service, store_args};
 use crate::backup::cluster as cluster_backup;
 use crate::cli::machine as flags;
 use crate::member::survey::Survey;
@@ -78,6 +78,8 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     service::resume(&data)?;
     let client = init::wait_for_api(&data).await?;
     cluster_backup::forget_old_machines(&client, &settings.node_name, now).await?;
+    let peer_urls: Vec<String> = survey.members.into_iter().flat_map(|it| it.peer_urls).collect();
+    description::forget_machines(&client, &peer_urls, own).await;
     std::fs::remove_file(data.join(MARK)).context("cannot record the end of the recovery")?;
     say(format_args!(
         "[recover] {} is the only control plane machine. To add others, run `kijabi reset` on those \

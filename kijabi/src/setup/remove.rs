@@ -1,12 +1,14 @@
 //! `kijabi remove`: takes a machine that is lost for good out of the cluster, from another one.
 
+use std::net::SocketAddr;
+
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 
 use super::settings::Settings;
-use super::{init, join, say, token};
+use super::{description, init, join, say, token};
 use crate::cli::machine as flags;
 use crate::member::client::Client as StoreClient;
 use crate::member::{Access, is_alive};
@@ -14,7 +16,7 @@ use crate::member::{Access, is_alive};
 /// Runs the command.
 pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
-    settings.plane()?;
+    let own = SocketAddr::new(settings.node_ip, settings.plane()?.bind_port);
     let access = Access::of_machine(&data);
     let store =
         StoreClient::connect(&access).await.context("this machine's store is not running")?;
@@ -23,10 +25,12 @@ pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let member = named.or_else(|| members.iter().find(|it| format!("{:x}", it.id) == args.name));
     let name = member.map(|it| &it.name).filter(|name| !name.is_empty()).unwrap_or(&args.name);
     let running = format!("{name} is running: `kijabi reset` on that machine takes it out");
-    let nodes: Api<Node> = Api::all(token::client(&data).await?);
+    let client = token::client(&data).await?;
+    let nodes: Api<Node> = Api::all(client.clone());
     let node = nodes.get_opt(name).await.context("cannot read the node")?;
     if let Some(member) = member {
         ensure!(*name != settings.node_name && !is_alive(&access, member).await, running);
+        description::forget_machines(&client, &member.peer_ur_ls, own).await;
         // The store refuses for some seconds after a member has restarted.
         let remove = async || {
             if store.list().await?.iter().any(|it| it.id == member.id) {

@@ -3,6 +3,7 @@
 //! The store member leaves while it can still vote, then the roles stop, the Node is deleted and the
 //! files go. What the cluster cannot be told any more is reported. Volume data stays unless asked for.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use kube::Api;
 use kube::api::DeleteParams;
 
 use super::settings::Settings;
-use super::{confirm, join, layout, say, service};
+use super::{confirm, description, join, layout, say, service};
 use crate::cli;
 use crate::cli::machine as flags;
 use crate::member::Access;
@@ -140,7 +141,12 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
-        let nodes: Api<Node> = Api::all(component::client_via(&kubeconfig, Some(server)).await?);
+        let client = component::client_via(&kubeconfig, Some(server)).await?;
+        let own = [format!("https://{}", SocketAddr::new(settings.node_ip, server.port()))];
+        let forgotten = description::forget_machines(&client, &own, server);
+        // A server that does not answer is reported below.
+        let _ = tokio::time::timeout(DELETE_TIMEOUT, forgotten).await;
+        let nodes: Api<Node> = Api::all(client);
         let params = DeleteParams::default();
         outcome =
             match tokio::time::timeout(DELETE_TIMEOUT, nodes.delete(&settings.node_name, &params))
