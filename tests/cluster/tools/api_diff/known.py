@@ -66,7 +66,7 @@ DOCUMENTED = {
     r"|\.isInteger\(\)|json-patch\+json (null|\[\{op: copy, from: /metadata/none)|^OBJECT custom merge-patch\+json pod .*=null$",
     "columns of IPAddresses": r"^OBJECT (10.200.0.5|capacity) table",
     "JSON in annotations": r"^OBJECT hpa-old .* \| .metadata.annotations.autoscaling.alpha",
-    "errors in JSON": r"^OBJECT (not found, pretty|not acceptable) as ",
+    "errors in JSON": r"^OBJECT (not found, pretty|not acceptable|characters that Go escapes) as |nosniff$",
     "consumable capacity": r"^OBJECT resourceslice update spec.devices.0.(allowMultiple|bind|capacity.m.requestPolicy).*generation=2",
     "`/debug/`": r"^OBJECT path /(debug/|healthz/autoregister|readyz/autoregister|livez/autoregister)",
 }
