@@ -61,7 +61,8 @@ fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
         return false;
     }
     drop_unavailable(&mut old, spare);
-    let available = sum(&pass.sets.all(), |set| set.available);
+    // A set that has just shrunk still reports the pods that are on their way out.
+    let available = sum(&pass.sets.all(), |set| set.available.min(set.replicas));
     drop_available(&mut old, available - minimum);
     let mut shrunk = false;
     for (set, was) in old.iter().zip(before) {
@@ -89,5 +90,37 @@ fn drop_available(old: &mut [Set], mut spare: i32) {
         let drop = set.replicas.min(spare.max(0));
         set.replicas -= drop;
         spare -= drop;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::apps::v1::Deployment;
+    use serde_json::json;
+
+    use super::super::plan::{RolloutStep, plan};
+    use super::*;
+    use crate::testing::at;
+
+    #[test]
+    fn pods_that_a_shrunk_set_still_reports_do_not_count_as_available() {
+        let deployment: Deployment = serde_json::from_value(json!({
+            "metadata": {"name": "web"},
+            "spec": {"replicas": 5, "selector": {}, "template": {}, "strategy": {
+                "type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}}))
+        .unwrap();
+        let set = |name: &str, available| Set {
+            name: name.to_owned(),
+            replicas: 5,
+            available,
+            is_current_template: name == "new",
+            ..Set::default()
+        };
+        let steps = plan(&deployment, &[set("old", 8), set("new", 0)], at(0));
+        let sizes = steps.into_iter().filter_map(|step| match step {
+            RolloutStep::Scale { set, to, .. } => Some((set, to)),
+            _ => None,
+        });
+        assert_eq!(sizes.collect::<Vec<_>>(), [("old".to_owned(), 3)]);
     }
 }
