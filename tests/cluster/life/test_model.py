@@ -2,7 +2,7 @@
 
 import pytest
 
-from life import model
+from life import checks, long, model
 
 
 @pytest.mark.timeout(900)
@@ -13,3 +13,12 @@ def test_a_master_is_replaced_and_the_quorum_lost():
 def test_two_hundred_seeds_draw_every_step():
     drawn = [model.draw(seed) for seed in range(200)]
     assert {name for names in drawn for name in names} == set(model.STEPS)
+
+
+@long
+def test_the_first_master_comes_back_as_a_worker(cluster):
+    first = cluster.found()
+    cluster.join(cluster.new_machine(), as_master=True)
+    cluster.reset(first)
+    cluster.join(first, as_master=False)
+    checks.check(cluster)
