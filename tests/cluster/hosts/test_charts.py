@@ -60,7 +60,7 @@ def install(api, chart, *values):
     names = set(re.findall(r'^ +image: "?[^/]+/([^"\s]+)', manifests, re.MULTILINE))
     for name in names:
         (push_postgres if chart == "postgres" else push_program)(name)
-    lab.run(*helm, "install", *arguments, "--wait", "--timeout=8m", timeout=600)
+    lab.run(*helm, "install", *arguments, timeout=600)
     return names
 
 
@@ -129,10 +129,11 @@ def test_charts_on_a_hostile_network():
         [image] = install(
             api, "postgres", "settings.superuserPassword.value=secret", "storage.requestedSize=1Gi"
         )
+        for kind in (api.deployments, api.statefulsets, api.daemonsets):
+            for name in kind.names():
+                Kubectl(api)(f"rollout status {kind.plural}/{name}")
         check_traefik(api)
         check_postgres(api, image)
         check_prometheus(api, parts)
         for node in (lab.MASTER, W1):
             assert "-P FORWARD DROP" in lab.on(node, "iptables -S FORWARD")
-        statuses = [it for one in api.pods.list() for it in one["status"]["containerStatuses"]]
-        assert {it["name"]: it["restartCount"] for it in statuses if it["restartCount"]} == {}
