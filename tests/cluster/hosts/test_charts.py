@@ -38,7 +38,7 @@ def push_postgres(name):
     files = debian.files(f"{programs} {modules} {data} /usr/share/zoneinfo/UTC")
     directory = max(Path("/", it).parent for it in files if it.endswith("/initdb"))
     files |= {"start": POSTGRES, "etc/passwd": b"postgres:x:999:999::/tmp:/bin/sh\n"}
-    images.push(name, files, Entrypoint=["/start"], Env=[f"PATH={directory}:/bin"])
+    images.push(name, files, Entrypoint=["/start"], Cmd=[], Env=[f"PATH={directory}:/bin"])
 
 
 def push_program(name):
@@ -49,7 +49,7 @@ def push_program(name):
     files["start"] = files.pop(str(path).lstrip("/"))
     more = third_party() / "files" / program
     files |= {str(it.relative_to(more)): it.read_bytes() for it in more.rglob("*") if it.is_file()}
-    images.push(name, files, Entrypoint=["/start"])
+    images.push(name, files, Entrypoint=["/start"], Cmd=[])
 
 
 def install(api, chart, *values):
