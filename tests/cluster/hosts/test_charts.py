@@ -19,7 +19,9 @@ OPTIONAL = {
 }
 # What the chart expects of the official image.
 POSTGRES = b"""#!/bin/sh -e
-mkdir -p /var/run/postgresql
+mkdir -p /var/run/postgresql "$PGDATA"
+# fsGroup makes it group-writable at each mount, which the server refuses.
+chmod 700 "$PGDATA"
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
     echo "$POSTGRES_PASSWORD" >/tmp/password
     initdb --pwfile=/tmp/password --auth-host=scram-sha-256 --auth-local=trust
