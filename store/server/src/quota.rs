@@ -60,7 +60,7 @@ pub(crate) async fn disarm_if_free(store: &Store) {
     for member in members {
         match store.propose_own(alarm(AlarmAction::Deactivate, member)).await {
             Ok(_) => {
-                tracing::info!(quota, "the database is below its quota; NOSPACE alarm disarmed")
+                tracing::info!(quota, "the database is below its quota; NOSPACE alarm disarmed");
             }
             Err(error) => tracing::warn!(%error, "cannot disarm the NOSPACE alarm"),
         }

@@ -318,7 +318,7 @@ impl State {
                     tracing::debug!(count, "UDP flows to former endpoints are forgotten");
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "cannot delete conntrack entries of removed UDP endpoints")
+                    tracing::warn!(%error, "cannot delete conntrack entries of removed UDP endpoints");
                 }
             }
         }

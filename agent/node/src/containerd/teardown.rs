@@ -30,7 +30,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         match started {
             Ok(()) => remove_pods(&paths).await,
             Err(error) => {
-                tracing::warn!(%error, "containerd is unavailable; removing pods directly")
+                tracing::warn!(%error, "containerd is unavailable; removing pods directly");
             }
         }
         if let Some(process) = running(&paths) {

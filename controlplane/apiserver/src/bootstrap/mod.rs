@@ -104,10 +104,10 @@ impl Bootstrap {
         match tokio::time::timeout(LEAVE_MAX, self.leave(servers)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot leave the endpoints of the Service kubernetes")
+                tracing::warn!(%error, "cannot leave the endpoints of the Service kubernetes");
             }
             Err(_) => {
-                tracing::warn!("cannot leave the endpoints of the Service kubernetes: timed out")
+                tracing::warn!("cannot leave the endpoints of the Service kubernetes: timed out");
             }
         }
     }

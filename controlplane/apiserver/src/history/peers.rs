@@ -54,7 +54,7 @@ impl Peers {
                     return Ok(true);
                 }
                 Err(why) => {
-                    tracing::info!(%peer, %why, "cannot copy the history of another API server")
+                    tracing::info!(%peer, %why, "cannot copy the history of another API server");
                 }
             }
         }

@@ -56,6 +56,7 @@ struct Metadata {
     resource_version: Option<String>,
     creation_timestamp: Option<Timestamp>,
     deletion_timestamp: Option<IgnoredAny>,
+    #[expect(clippy::zero_sized_map_values, reason = "it is read from a JSON object")]
     labels: BTreeMap<String, IgnoredAny>,
     owner_references: Vec<Value>,
 }

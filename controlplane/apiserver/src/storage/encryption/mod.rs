@@ -138,7 +138,7 @@ impl Encryption {
                     tracing::info!("reloaded the encryption configuration");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "cannot reload the encryption configuration; keeping the previous one")
+                    tracing::error!(%error, "cannot reload the encryption configuration; keeping the previous one");
                 }
             }
         }
