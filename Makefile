@@ -26,7 +26,7 @@ test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SC
 	@scripts/install.sh build
 	@source scripts/env.sh && cargo build --release --locked -p kijabi && scripts/vm-tests.sh
 
-prove: ## three members under load and faults, 30 seeds: about a quarter of an hour
+prove: ## the store under faults, the model of a cluster's life, and all other long runs: hours
 	@scripts/prove.sh
 
 fuzz: ## the parsers under libFuzzer, five minutes each (FUZZ="60 cel yaml" narrows it)

@@ -10,7 +10,7 @@ declare -A packages=(
     [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata"
     [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl kubernetes-client"
-    [lint]="python3 python3-pip"
+    [lint]="python3 python3-pip shellcheck"
     [test]="busybox-static openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon"
 )
 # Packages whose programs may come from elsewhere, such as Docker's containerd.io, which conflicts with

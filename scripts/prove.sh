@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Members under load and faults, many seeds; a run that fails prints the command that runs it again.
 # Usage: scripts/prove.sh [RUNS [FIRST_SEED]]; KIJABI_PROVE_MEMBERS (3), KIJABI_PROVE_SECONDS (20),
-# KIJABI_PROVE_CLIENTS (96). The members are a release build, or the program that KIJABI_BINARY names.
+# KIJABI_PROVE_CLIENTS (96), KIJABI_PROVE_LIVES (200). Then the long runs of tests/cluster, which need root.
+# The program is a release build, or the one that KIJABI_BINARY names.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/env.sh
@@ -13,4 +14,12 @@ fi
 # What operators do to members: add, remove, replace, roll a disk back, force a new cluster.
 KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE_RUNS))" \
     cargo test -p kijabi-server --test it --locked -- membership_sequences
-exec cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocapture
+cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocapture
+# What operators do to machines, with power cuts; then every file damaged and every command cut off.
+scripts/cluster-tests.sh tool life "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-200}))"
+KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh life operations
+# All recorded answers of the kubelet and the controller manager; extreme objects; a hostile tenant; odd hosts.
+KIJABI_CORPUS=all scripts/cluster-tests.sh kubelet controllers
+KIJABI_EXTREMES=1..10 scripts/cluster-tests.sh -k extremes
+KIJABI_ALL_AT_ONCE=1 scripts/cluster-tests.sh node/test_all_at_once.py
+scripts/host-tests.sh ${KIJABI_THIRD_PARTY:+"$KIJABI_THIRD_PARTY"}
