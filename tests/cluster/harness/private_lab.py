@@ -8,6 +8,8 @@ import threading
 import time
 from pathlib import Path
 
+import websocket
+
 from . import images
 from .api import Api
 from .lab import ROOT
@@ -73,6 +75,13 @@ class Lab:
 
     def healthy(self, machine):
         return eventually(lambda: self.kijabi(machine, "status"))
+
+
+def mounted_ca(api, pod):
+    """The `ca.crt` that a pod sees; None while its agent restarts. The pod itself must not have."""
+    assert api.pods.get(pod)["status"]["containerStatuses"][0]["restartCount"] == 0
+    with contextlib.suppress(websocket.WebSocketException):
+        return api.exec(pod, "cat /var/run/secrets/kubernetes.io/serviceaccount/ca.crt")
 
 
 def _enter(namespace):

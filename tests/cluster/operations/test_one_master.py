@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from harness import ApiError, eventually, pod
-from harness.private_lab import FIRST, ROUTER, WORKER, private_lab, writing
+from harness.private_lab import FIRST, ROUTER, WORKER, mounted_ca, private_lab, writing
 
 
 @pytest.fixture(scope="module")
@@ -17,13 +17,6 @@ def lab():
         admin.serviceaccounts.wait("default")
         admin.start(pod("stays", nodeName=WORKER))
         yield lab
-
-
-def in_pod(lab, script):
-    """Also shows that the API server and the worker trust each other, and that the pod is the first one."""
-    admin = lab.admin()
-    assert admin.pods.get("stays")["status"]["containerStatuses"][0]["restartCount"] == 0
-    return admin.exec("stays", script)
 
 
 def cluster_info(api):
@@ -111,7 +104,7 @@ def test_the_ca_is_replaced_by_a_supplied_one_while_the_worker_is_away(lab, tmp_
     eventually(lambda: "refuses this node's certificate" in lab.kijabi(WORKER, "status", check=False))
     line = lab.kijabi(FIRST, "token create --print-join-command")
     lab.kijabi(WORKER, f"{line.removeprefix('kijabi')} --detached")
-    eventually(lambda: in_pod(lab, "cat /var/run/secrets/kubernetes.io/serviceaccount/ca.crt") == given)
+    eventually(lambda: mounted_ca(lab.admin(), "stays") == given)
 
 
 def test_a_backup_from_before_the_rotations_is_restored_in_place(lab):

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from harness import ApiError, eventually, pod
-from harness.private_lab import FIRST, MASTERS, WORKER, private_lab, writing
+from harness.private_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab, writing
 
 pytestmark = pytest.mark.skipif("KIJABI_OPERATIONS" not in os.environ, reason="takes minutes")
 
@@ -69,12 +69,9 @@ def test_the_cas_are_rotated_and_a_worker_that_was_away_follows(lab):
     with pytest.raises(ApiError, match="401"):
         old.nodes.list()
     [bundle] = bundles("ca.crt")
-    eventually(
-        lambda: new.exec("stays", "cat /var/run/secrets/kubernetes.io/serviceaccount/ca.crt") == bundle
-    )
+    eventually(lambda: mounted_ca(new, "stays") == bundle)
     trusted = new.within("kube-system").configmaps.get("extension-apiserver-authentication")["data"]
     assert before["ca.crt"].pop() not in trusted["client-ca-file"] and bundle in trusted["client-ca-file"]
-    assert new.pods.get("stays")["status"]["containerStatuses"][0]["restartCount"] == 0
     lab.healthy(FIRST)
 
 
