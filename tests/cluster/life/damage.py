@@ -18,7 +18,11 @@ def files(machine):
     """The regular files of the data directory, relative to it."""
     root = machine.file("")
     paths = [Path(directory, name) for directory, _, names in os.walk(root) for name in names]
-    found = [str(it.relative_to(root)) for it in paths if it.is_file() and not it.is_symlink()]
+    # What is mounted inside, such as a pod's namespace, is not on the disk.
+    paths = [
+        it for it in paths if it.is_file() and not it.is_symlink() and it.stat().st_dev == root.stat().st_dev
+    ]
+    found = [str(it.relative_to(root)) for it in paths]
     return sorted(it for it in found if not FOREIGN.match(it))
 
 

@@ -12,7 +12,7 @@ from life.damage import KINDS, complaint, damage, files
 pytestmark = [long, pytest.mark.timeout(1800)]
 # What cannot be made again. The store's own files are in test_damaged_store.py.
 NAMED = {
-    "master": r"machine\.yaml|pki/(etcd/)?(ca\.|.*\.key)|store/member/identity|agent/.*\.db$",
+    "master": r"machine\.yaml|pki/.*(ca\.crt|\.key)|store/member/identity|agent/.*\.db$",
     "worker": r"machine\.yaml|node/(ca\.crt|client\.pem)|agent/.*\.db$",
 }
 
