@@ -66,6 +66,7 @@ def test_the_cas_are_rotated_and_a_worker_that_was_away_follows(lab):
         [bundle] = bundles(file)
         assert bundle.count("BEGIN") == 1 and bundle not in before[file]
     eventually(new.nodes.list)
+    old.session.close()  # the floating address has moved since its last request
     with pytest.raises(ApiError, match="401"):
         old.nodes.list()
     [bundle] = bundles("ca.crt")
