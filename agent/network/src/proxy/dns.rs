@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use crate::dns::{HEARTBEAT_EVERY, STANDBY_PORT};
 
@@ -85,14 +85,19 @@ impl DnsServer {
 }
 
 /// A slice of `kube-dns` without the endpoints that are agents, since each node asks its own. They
-/// have the first address of a node's range, and all ranges are as large as `own`.
-pub(super) fn without_agents(slice: &EndpointSlice, own: Ipv4Net) -> EndpointSlice {
-    let is_first = |text: &String| {
-        text.parse::<Ipv4Addr>().is_ok_and(|it| (it & own.hostmask()).is_unspecified())
+/// have the first address of a node's range on the built-in network; `range_of` gives one of that size.
+pub(super) fn without_agents(
+    slice: &EndpointSlice,
+    range_of: impl Fn(&str) -> Option<Ipv4Net>,
+) -> EndpointSlice {
+    let is_agent = |endpoint: &Endpoint| {
+        let range = range_of(endpoint.node_name.as_deref().unwrap_or_default());
+        let address = endpoint.addresses.first().and_then(|it| it.parse::<Ipv4Addr>().ok());
+        address.zip(range).is_some_and(|(it, range)| (it & range.hostmask()).is_unspecified())
     };
     let mut slice = slice.clone();
     if let Some(endpoints) = &mut slice.endpoints {
-        endpoints.retain(|it| !it.addresses.first().is_some_and(is_first));
+        endpoints.retain(|it| !is_agent(it));
     }
     slice
 }

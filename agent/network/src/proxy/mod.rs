@@ -133,6 +133,12 @@ impl Proxy {
         }
     }
 
+    /// A node's pod range, unless it has another CNI plugin.
+    fn built_in_range(&self, node: &str) -> Option<Ipv4Net> {
+        let node = self.directory.nodes.get(&Key::new("", node))?;
+        node.backend().and(node.pod_range())
+    }
+
     async fn keep_table(&mut self, ready: oneshot::Sender<()>, shutdown: &Shutdown) {
         let (changes, mut rules) = (self.directory.changes(), self.monitor.rules());
         let told = changes.clone();
@@ -231,8 +237,10 @@ impl Proxy {
             }
             let service = self.directory.services.get(&key);
             let mut slices = self.directory.slices_of(&key);
-            if let Some(own) = self.own.filter(|_| self.dns.is_some() && is_kube_dns(&key)) {
-                slices = slices.iter().map(|it| Arc::new(dns::without_agents(it, own))).collect();
+            if self.dns.is_some() && is_kube_dns(&key) {
+                let range_of = |node: &str| self.own.or_else(|| self.built_in_range(node));
+                slices =
+                    slices.iter().map(|it| Arc::new(dns::without_agents(it, range_of))).collect();
             }
             let service = state.budget.admit(&key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
