@@ -40,6 +40,10 @@ def mask(value, field=None):
         return [{key: text for key, text in column.items() if key != "description"} for column in value]
     if field in ("resourceRules", "nonResourceRules"):
         return sorted(mask(value), key=json.dumps)
+    if field == "managedFields" and value:
+        # The order depends on the second of each write, so it is checked here and not compared.
+        order = [(it["operation"], it.get("time", ""), it.get("manager", "")) for it in value]
+        assert order == sorted(order)
     if field in ("nodePort", "healthCheckNodePort") and value not in (30123, 80):
         return "NODE-PORT"
     if isinstance(value, dict):
@@ -86,6 +90,8 @@ def differences(wanted, got, path=""):
         for key in sorted(wanted.keys() | got.keys()):
             yield from differences(wanted.get(key, "(absent)"), got.get(key, "(absent)"), f"{path}.{key}")
     elif isinstance(wanted, list) and isinstance(got, list) and len(wanted) == len(got):
+        if path.endswith(".managedFields"):
+            wanted, got = (sorted(it, key=lambda entry: entry.get("manager", "")) for it in (wanted, got))
         for index, pair in enumerate(zip(wanted, got)):
             yield from differences(*pair, f"{path}[{index}]")
     elif wanted != got:
