@@ -85,7 +85,8 @@ async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<
     Ok(config)
 }
 
-fn connect(config: kube::Config) -> anyhow::Result<Client> {
+/// A role's client: its watches notice a server that has vanished without closing them.
+pub(crate) fn connect(config: kube::Config) -> anyhow::Result<Client> {
     super::transport::client(&config, drop_managed_fields).context("the kubeconfig cannot be used")
 }
 

@@ -140,7 +140,7 @@ impl NodeIdentity {
             client_key: Some(pair),
             ..AuthInfo::default()
         };
-        super::api_client(server, Some(&self.ca_pem()?), auth)
+        crate::run::component::connect(super::api_config(server, Some(&self.ca_pem()?), auth)?)
     }
 
     /// Asks for the certificates that are missing or near their end, through the API at `server`.

@@ -59,6 +59,14 @@ pub(crate) fn api_client(
     ca_pem: Option<&str>,
     auth: AuthInfo,
 ) -> anyhow::Result<Client> {
+    Client::try_from(api_config(server, ca_pem, auth)?).context("cannot create an API client")
+}
+
+fn api_config(
+    server: impl std::fmt::Display,
+    ca_pem: Option<&str>,
+    auth: AuthInfo,
+) -> anyhow::Result<kube::Config> {
     let url = format!("https://{server}").parse().context("an address is part of a URL")?;
     let mut config = kube::Config::new(url);
     match ca_pem {
@@ -67,7 +75,7 @@ pub(crate) fn api_client(
     }
     config.auth_info = auth;
     config.connect_timeout = Some(std::time::Duration::from_secs(5));
-    Client::try_from(config).context("cannot create an API client")
+    Ok(config)
 }
 
 /// Runs a command until it ends or a signal arrives. Running it again completes it.

@@ -10,6 +10,7 @@ import websocket
 
 from harness import eventually
 from harness.storage import claim, mounting
+from life import checks
 
 # fsync and fdatasync.
 SYNC_CALLS = {"x86_64": (74, 75), "aarch64": (82, 83)}
@@ -43,6 +44,16 @@ def survivors(cluster, master):
 
     [content] = eventually(read, "the pod's return")
     return {"store": name in eventually(api.configmaps.names), "volume": content == "kept\n"}
+
+
+def test_a_worker_gets_new_pods_after_a_power_cut_of_the_only_master(cluster):
+    """The cut leaves the worker's idle watches open, with nobody at the other end."""
+    master = cluster.found()
+    cluster.join(cluster.new_machine(), as_master=False)
+    checks.check(cluster)
+    master.power_off()
+    master.power_on()
+    checks.check(cluster)
 
 
 def test_power_cut(cluster):
