@@ -9,7 +9,9 @@ use std::net::SocketAddr;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kijabi_credentials::token::SECRET_NAMESPACE;
+use kijabi_credentials::{TokenSecret, signature};
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
 use ring::digest;
@@ -78,6 +80,26 @@ pub(crate) async fn forget_machines(client: &Client, peer_urls: &[String], stays
     }
 }
 
+/// Renews the signatures in `data`, if it has any. The controller would, too, but its machine may be
+/// the one that has just left, and until another takes over nobody could join.
+async fn sign(
+    client: &Client,
+    data: &mut BTreeMap<String, String>,
+    content: &str,
+) -> anyhow::Result<()> {
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), SECRET_NAMESPACE);
+    for (key, signed) in data {
+        let Some(id) = key.strip_prefix("jws-kubeconfig-") else { continue };
+        let secret = secrets.get_opt(&format!("bootstrap-token-{id}")).await;
+        let fields = secret.context("cannot read a bootstrap token")?.and_then(|it| it.data);
+        let field = |name: &str| String::from_utf8(fields.as_ref()?.get(name)?.0.clone()).ok();
+        if let Some(token) = TokenSecret::read(field).token {
+            *signed = signature::detached(content, &token);
+        }
+    }
+    Ok(())
+}
+
 /// Changes one value of a ConfigMap, if it is there.
 async fn edit(
     client: &Client,
@@ -89,7 +111,8 @@ async fn edit(
     let Some(mut map) = found else { return Ok(()) };
     let Some(text) = map.data.as_mut().and_then(|data| data.get_mut(key)) else { return Ok(()) };
     let Some(new) = change(text).filter(|new| new != text) else { return Ok(()) };
-    *text = new;
+    text.clone_from(&new);
+    sign(client, map.data.get_or_insert_default(), &new).await?;
     let written = maps.replace(name, &PostParams::default(), &map).await;
     written.map(drop).with_context(|| format!("cannot write {name}"))
 }
