@@ -1,6 +1,7 @@
-"""The demo from the files of `make dist`, on a machine that has no checkout."""
+"""The demo from the files of `make dist` or `cargo install`, on a machine that has no checkout."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,11 @@ INSTALL = {
         "dpkg -i --force-depends --path-include='*' dist/kijabi_*.deb; kijabi init --node-name m1",
     ),
     "archive": ("/usr/local", "sh dist/install.sh dist/kijabi-*.tar.gz init --node-name m1"),
+    "cargo": (
+        "/usr/local",
+        "install dist/bin/kijabi /usr/local/bin/; kijabi init --node-name m1\n"
+        "install -D -t /usr/local/share/doc/kijabi/examples echo-hname.yaml",
+    ),
 }
 DEMO = """
 export KUBECONFIG=/etc/kubernetes/admin.conf
@@ -38,12 +44,15 @@ done
 """
 
 
-@pytest.mark.skipif("KIJABI_DIST" not in os.environ, reason="KIJABI_DIST does not name the files")
 @pytest.mark.parametrize("form", INSTALL)
 def test_the_demo(form, tmp_path):
     prefix, install = INSTALL[form]
+    variable = "KIJABI_CARGO_ROOT" if form == "cargo" else "KIJABI_DIST"
+    if variable not in os.environ:
+        pytest.skip(f"{variable} does not name the files")
+    shutil.copy(lab.ROOT / "examples/echo-hname.yaml", tmp_path)
     build = Path(os.environ["KIJABI_BINARY"]).parent
-    machine = MACHINE.format(scratch=tmp_path, dist=os.environ["KIJABI_DIST"], checkout=lab.ROOT, build=build)
+    machine = MACHINE.format(scratch=tmp_path, dist=os.environ[variable], checkout=lab.ROOT, build=build)
     script = machine + install + DEMO.format(prefix=prefix)
     environment = ["env", "-i", f"HOME={tmp_path}", "PATH=/usr/local/bin:/usr/sbin:/usr/bin"]
     output = lab.run(*environment, "unshare", "--net", "--mount", "sh", "-ec", script, timeout=900)
