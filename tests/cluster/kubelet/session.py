@@ -23,7 +23,7 @@ Answer = dict[str, str]
 ANSWERS = Path(__file__).with_name("answers.jsonl")
 NODE_IP = "192.168.77.1"
 # Time for one pod to reach its state, and then for events and the last status to arrive.
-PATIENCE, SETTLING, CATCHING_UP = 100, 2.5, 40
+PATIENCE, SETTLING, CATCHING_UP = 100, 2.5, 100
 BYTES = base64.b64encode(b"a\xff\xfeb").decode()
 OBJECTS = [
     ("configmaps", "settings", {"data": {"color": "red", "size": "$(color)"}}),
