@@ -28,6 +28,13 @@ KNOWN = [
     ),
     ("deployment-history-limit", "Deployment/app.Progressing", "app-v3", "app-v1"),
     ("statefulset-revision-deleted", "StatefulSet/app.status", "Revision=app-v1", "Revision=app-v2"),
+    # There the claim comes back with the set's next sync.
+    (
+        "statefulset-claim-deleted-while-pending",
+        "PersistentVolumeClaim/*.metadata",
+        "^$",
+        "labels={app:app} finalizer=pvc-protection",
+    ),
     # A claim is kept for a pod that is wanted again.
     ("statefulset-claims-scaled-back-in-time", "PersistentVolumeClaim/*", " of=Pod/app-1", ""),
     ("statefulset-claims-policy-changed", "Event/app Normal SuccessfulUpdate", ".+", ""),
