@@ -284,8 +284,14 @@ async fn as_leader<T>(
     mut ask: impl FnMut() -> Result<T, MachineError>,
 ) -> Result<T, Error> {
     let asking = async {
+        let mut has_caught_up = false;
         loop {
             match ask() {
+                // A follower may apply a grant, and answer its client, before the leader has.
+                Err(MachineError::LeaseNotFound) if !has_caught_up => {
+                    store.read_barrier().await?;
+                    has_caught_up = true;
+                }
                 Err(MachineError::NotPrimaryLessor) if store.is_leader() => {
                     tokio::time::sleep(PROMOTION_POLL).await;
                 }

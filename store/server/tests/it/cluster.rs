@@ -121,6 +121,27 @@ async fn leases_live_and_end_whichever_member_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lease_granted_at_a_follower_is_known_to_the_leader_at_once() {
+    let cluster = Cluster::start(3).await;
+    let follower = cluster.client((cluster.leader().await + 1) % 3).await;
+    let clients = (0..16).map(|_| {
+        let mut client = follower.clone();
+        async move {
+            for round in 0..20 {
+                let lease = client.lease_grant(100, None).await.unwrap().id();
+                if round % 2 == 0 {
+                    drop(client.lease_keep_alive(lease).await.unwrap());
+                } else {
+                    assert!(client.lease_time_to_live(lease, None).await.unwrap().ttl() > 0);
+                }
+            }
+        }
+    });
+    futures::future::join_all(clients).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_data_is_gone_does_not_begin_again() {
     let mut cluster = Cluster::start(3).await;
     cluster.stop(1).await;
