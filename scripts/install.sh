@@ -5,6 +5,7 @@ set -euo pipefail
 declare -A packages=(
     [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server"
     [browser]="chromium fonts-dejavu-core"
+    [monitoring]="prometheus skopeo"
     [figures]="iperf3 dnsperf"
     [fuzz]="libfuzzer-19-dev"
     [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
