@@ -15,7 +15,8 @@ use crate::command::output;
 const LIFETIME_SECONDS: &str = "12";
 const RENEW_EVERY: Duration = Duration::from_secs(4);
 
-/// Answers for the address until `term`, and tells the neighbours so.
+/// Answers for the address until `term`, and tells the neighbours so. The address then stays for 8 s
+/// at least, or until [`give_up`].
 pub async fn hold(address: Ipv4Addr, term: Shutdown) {
     let keep = async {
         let mut is_told = false;
@@ -38,6 +39,13 @@ pub async fn hold(address: Ipv4Addr, term: Shutdown) {
         () = term.wait() => {}
         () = keep => {}
     }
+}
+
+/// Resets the connections to the address and removes it. Without the address nothing could tell a
+/// client that waits for an answer that none will come.
+pub async fn give_up(address: Ipv4Addr) {
+    // Some kernels cannot do this.
+    let _ = output("ss", &["--kill", "--tcp", "--numeric", "src", &address.to_string()]).await;
     // If this fails, its lifetime ends it.
     let _ = output("ip", &["address", "delete", &format!("{address}/32"), "dev", "lo"]).await;
 }

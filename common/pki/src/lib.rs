@@ -285,13 +285,21 @@ fn serving_wanted(options: &PkiOptions) -> Wanted {
 }
 
 /// The front proxy's own authority and certificate. An authority whose key is kept elsewhere has issued
-/// the certificate already.
+/// the certificate already. The key of a generated one is rather lost, but serving goes on without it.
 fn ensure_front_proxy(dir: &Path) -> Result<FrontProxy, PkiError> {
     let read = |name: &str, ending: &str| files::read(&dir.join(format!("{name}.{ending}")));
     if let (Some(ca_pem), None) = (read(FRONT_PROXY_CA, "crt")?, read(FRONT_PROXY_CA, "key")?)
         && let (Some(cert_pem), Some(key_pem)) =
             (read(FRONT_PROXY_CLIENT, "crt")?, read(FRONT_PROXY_CLIENT, "key")?)
     {
+        let all = sign::certificates(&ca_pem).unwrap_or_default();
+        if all.first().and_then(|der| sign::parse(der)).is_some_and(|ca| issue::is_own_ca(&ca)) {
+            tracing::error!(
+                "missing or empty: {}; {FRONT_PROXY_CLIENT}.crt cannot be renewed without it. Copy it \
+                 from another control plane machine, or from a backup (tar xf BACKUP pki)",
+                dir.join(format!("{FRONT_PROXY_CA}.key")).display()
+            );
+        }
         return Ok(FrontProxy { ca_pem, client: KeyCert { cert_pem, key_pem } });
     }
     let authority = Authority::ensure(dir, FRONT_PROXY_CA, FRONT_PROXY_CA)?;

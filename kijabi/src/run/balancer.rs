@@ -67,6 +67,7 @@ pub(crate) struct Balancer {
     choice: watch::Sender<Choice>,
     /// The server in use could not be reached.
     unreachable: Arc<Notify>,
+    shutdown: Shutdown,
 }
 
 // === impl Choice ===
@@ -115,7 +116,8 @@ impl Balancer {
         let address = listener.local_addr().context("a bound socket has no address")?;
         let (choice, _) = watch::channel(Choice::new(servers));
         let probe = Arc::new(Probe::new(ca_pem)?);
-        let balancer = Self { address, choice, unreachable: Arc::default() };
+        let balancer =
+            Self { address, choice, unreachable: Arc::default(), shutdown: shutdown.clone() };
         let (owner, this) = (super::chores::owner(), balancer.clone());
         owner.spawn_until("api-balancer", shutdown, move || this.clone().accept(listener.clone()));
         let this = balancer.clone();
@@ -202,7 +204,8 @@ impl Balancer {
         }
     }
 
-    /// Copies both ways until one side ends or another server is chosen.
+    /// Copies both ways until one side ends, another server is chosen, or the shutdown. After that
+    /// nobody would notice a connection that hangs, as all do once this machine has a new address.
     async fn pass_on(self, mut client: TcpStream) {
         let mut choice = self.choice.subscribe();
         let Some((server, mut upstream)) = self.connect(&mut choice).await else { return };
@@ -215,6 +218,7 @@ impl Balancer {
             // How a connection ends is between the client and the server.
             _ = tokio::io::copy_bidirectional(&mut client, &mut upstream) => {}
             () = other_chosen => {}
+            () = self.shutdown.wait() => {}
         }
     }
 
@@ -306,6 +310,23 @@ mod tests {
         ] {
             assert_eq!(choice.judge(&seen), verdict, "{why}");
         }
+    }
+
+    #[tokio::test]
+    async fn connections_end_with_the_balancer() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+        let ca = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap().cert.pem();
+        let (server, shutdown) = (listen(0).await.unwrap(), Shutdown::new());
+        let (listener, known) = (listen(0).await.unwrap(), vec![server.local_addr().unwrap()]);
+        let balancer = Balancer::start(Arc::new(listener), known, &ca, &shutdown).unwrap();
+        let mut client = TcpStream::connect(balancer.address()).await.unwrap();
+        let (mut silent, _) = server.accept().await.unwrap();
+        client.write_u8(7).await.unwrap();
+        assert_eq!(silent.read_u8().await.unwrap(), 7);
+        shutdown.trigger();
+        let read = tokio::time::timeout(Duration::from_secs(30), client.read(&mut [0])).await;
+        assert_eq!(read.expect("the connection stays open").unwrap(), 0);
     }
 
     #[test]
