@@ -19,6 +19,8 @@ pub fn write(value: &Value) -> String {
     match value {
         Value::Object(fields) if !fields.is_empty() => write_fields(&mut out, fields, 0),
         Value::Array(items) if !items.is_empty() => write_items(&mut out, items, 0),
+        // Parsers disagree on the indentation of a block that has no parent.
+        Value::String(text) => out = quoted(text) + "\n",
         other => {
             write_leaf(&mut out, other, 0);
         }
@@ -260,6 +262,7 @@ mod tests {
             "a\n\nb\n\n",
             "\n",
             " lead\nx",
+            "\np",
             "x \ny",
             "{a}",
             "[",
@@ -284,10 +287,11 @@ mod tests {
             "\u{7f}",
             "a\r\nb",
         ] {
-            let value = json!({ "k": text, text: [text, {"k": text}] });
-            let written = write(&value);
-            let read: Value = yaml::parse(written.as_bytes()).unwrap().node.into();
-            assert_eq!(read, value, "{written}");
+            for value in [json!({ "k": text, text: [text, {"k": text}] }), json!(text)] {
+                let written = write(&value);
+                let read: Value = yaml::parse(written.as_bytes()).unwrap().node.into();
+                assert_eq!(read, value, "{written}");
+            }
         }
     }
 }
