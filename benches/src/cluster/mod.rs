@@ -4,8 +4,10 @@
 //! attributed to it. All other figures come from the Kubernetes API and work on any cluster.
 
 mod observe;
+mod peer;
 mod report;
 mod roles;
+mod versus;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::report::Report;
 use self::roles::Roles;
+use self::versus::Versus;
 use crate::load::args::duration;
 use crate::load::{Common, limits};
 
@@ -59,6 +62,16 @@ pub struct Options {
     /// The kijabi program that runs the roles; this one if not given.
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Take turns with Kubernetes: a directory with etcd, kube-apiserver, kube-scheduler and
+    /// kube-controller-manager.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["kubeconfig", "data_dir"])]
+    beside: Option<PathBuf>,
+    /// Turns of each side.
+    #[arg(long, default_value_t = 2, requires = "beside", value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Draw the comparison into this SVG file.
+    #[arg(long, value_name = "FILE", requires = "beside")]
+    chart: Option<PathBuf>,
 }
 
 /// Runs the benchmark and prints its report.
@@ -73,30 +86,66 @@ pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
     let _ = kijabi_net::tls::provider().install_default();
     // The hollow nodes inherit the limit. Each has a watch and up to three requests in flight.
     limits::raise(options.nodes * 2).or_else(|_| limits::raise(options.nodes))?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let roles = Roles::new(options, &common.server_pid)?;
+    if let Some(programs) = &options.beside {
+        return beside(options, common, programs).await;
+    }
+    let roles = Roles::new(options, options.data_dir.clone(), &common.server_pid)?;
     let name = format!("bench-{:06x}", rng::below(1 << 24));
-    let report = tokio::select! {
-        report = measure(options, common, &roles, &name) => report,
-        error = roles.first_exit() => Err(error),
-        () = tokio::time::sleep(options.timeout) => Err(anyhow::anyhow!("not finished within --timeout")),
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
-    };
-    let printed = report.and_then(|report| {
-        let text = if common.json {
-            serde_json::to_string_pretty(&report)? + "\n"
-        } else {
-            report.to_string()
-        };
-        Ok(std::io::stdout().write_all(text.as_bytes())?)
-    });
+    let report = run_once(options, common, &roles, &name, None).await;
+    let printed = report.and_then(|report| print(common, &report));
     let Some(kubeconfig) = &options.kubeconfig else { return printed };
     let cleaned = tokio::time::timeout(CLEANUP_MAX, clean_up(kubeconfig, roles, &name)).await;
     let cleaned = cleaned.unwrap_or_else(|late| Err(late.into()));
     printed.and(cleaned.with_context(|| {
         format!("cannot delete namespace {name} and the nodes labelled {RUN_LABEL}={name}")
     }))
+}
+
+async fn beside(options: &Options, common: &Common, programs: &Path) -> anyhow::Result<()> {
+    for name in ["etcd", "kube-apiserver", "kube-scheduler", "kube-controller-manager"] {
+        anyhow::ensure!(programs.join(name).is_file(), "{} has no {name}", programs.display());
+    }
+    let turn = async |peer| {
+        run_once(options, common, &Roles::new(options, None, &[])?, "bench", peer).await
+    };
+    let mut versus = Versus::default();
+    for _ in 0..options.rounds {
+        versus.rounds.push([turn(None).await?, turn(Some(programs)).await?]);
+    }
+    print(common, &versus)?;
+    options.chart.as_deref().map_or(Ok(()), |path| versus.draw(path))
+}
+
+/// One measurement, of Kubernetes if `peer` names the directory of its programs.
+async fn run_once(
+    options: &Options,
+    common: &Common,
+    roles: &Roles,
+    name: &str,
+    peer: Option<&Path>,
+) -> anyhow::Result<Report> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let measured = async {
+        let kubeconfig = match (&options.kubeconfig, peer) {
+            (Some(path), _) => path.clone(),
+            (None, Some(programs)) => roles.start_kubernetes(programs).await?,
+            (None, None) => roles.start_control_plane().await?,
+        };
+        measure(options, common, roles, name, &kubeconfig).await
+    };
+    tokio::select! {
+        report = measured => report,
+        error = roles.first_exit() => Err(error),
+        () = tokio::time::sleep(options.timeout) => Err(anyhow::anyhow!("not finished within --timeout")),
+        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
+    }
+}
+
+fn print(common: &Common, report: &(impl serde::Serialize + ToString)) -> anyhow::Result<()> {
+    let text =
+        if common.json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
 async fn connect(kubeconfig: &Path) -> anyhow::Result<Client> {
@@ -110,23 +159,20 @@ async fn measure(
     common: &Common,
     roles: &Roles,
     name: &str,
+    kubeconfig: &Path,
 ) -> anyhow::Result<Report> {
     let progress = |text: &str| {
         if !common.quiet {
             eprintln!("{text}");
         }
     };
-    let kubeconfig = match &options.kubeconfig {
-        Some(path) => path.clone(),
-        None => roles.start_control_plane().await?,
-    };
-    let client = connect(&kubeconfig).await?;
+    let client = connect(kubeconfig).await?;
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": name}}))?;
     Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
     let started = clock::now();
     if options.nodes > 0 {
         progress(&format!("starting {} hollow nodes", options.nodes));
-        roles.start_nodes(&kubeconfig, options.nodes, name)?;
+        roles.start_nodes(kubeconfig, options.nodes, name)?;
         observe::nodes_ready(&client, name, options.nodes).await?;
     }
     let nodes_ready_s = started.elapsed().as_secs_f64();
@@ -155,6 +201,9 @@ async fn measure(
         leader_changes: leaders.iter().zip(&leaders_after).filter(|(old, new)| old != new).count(),
         relists: report::relists(&requests),
         requests,
+        slowest_p99_s: observe::slowest_p99(&client).await,
+        idle_device_bytes_per_s: (before.device_bytes - at_rest.device_bytes) as f64
+            / (before.at - at_rest.at).as_secs_f64(),
     })
 }
 

@@ -154,15 +154,46 @@ pub(super) async fn requests(client: &Client) -> BTreeMap<String, u64> {
     parse_requests(&get(client, "/metrics").await.unwrap_or_default())
 }
 
+/// The highest 99th percentile among the kinds of calls for one object, and among those for lists.
+pub(super) async fn slowest_p99(client: &Client) -> [f64; 2] {
+    let metrics = get(client, "/metrics").await.unwrap_or_default();
+    let mut kinds = BTreeMap::<_, Vec<(f64, f64)>>::new();
+    for (mut labels, count) in series(&metrics, "apiserver_request_duration_seconds_bucket") {
+        let bound = labels.remove("le").and_then(|it| it.parse().ok()).unwrap_or(f64::INFINITY);
+        let is_call = labels.get("resource").is_some_and(|it| !it.is_empty());
+        if is_call && !matches!(labels.get("verb"), Some(&("WATCH" | "CONNECT"))) {
+            kinds.entry(labels).or_default().push((bound, count));
+        }
+    }
+    let mut slowest = [0.0_f64; 2];
+    for (labels, buckets) in kinds {
+        let all = buckets.last().map_or(0.0, |it| it.1);
+        let p99 = buckets.iter().find(|it| it.1 >= all * 0.99).map_or(0.0, |it| it.0);
+        let slowest = &mut slowest[usize::from(labels.get("verb") == Some(&"LIST"))];
+        *slowest = slowest.max(p99);
+    }
+    slowest
+}
+
+/// The labels and the value of each series of this name.
+fn series<'a>(
+    metrics: &'a str,
+    name: &'a str,
+) -> impl Iterator<Item = (BTreeMap<&'a str, &'a str>, f64)> {
+    metrics.lines().filter_map(move |line| {
+        let (labels, value) = line.strip_prefix(name)?.strip_prefix('{')?.split_once("} ")?;
+        let pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
+        Some((
+            pairs.map(|(key, text)| (key, text.trim_matches('"'))).collect(),
+            value.parse().ok()?,
+        ))
+    })
+}
+
 fn parse_requests(metrics: &str) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
-    let series = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix("apiserver_request_total{")?.split_once("} "));
-    for (labels, value) in series {
-        let labels: BTreeMap<&str, &str> =
-            labels.split(',').filter_map(|pair| pair.split_once('=')).collect();
-        let label = |name: &str| labels.get(name).map_or("", |value| value.trim_matches('"'));
+    for (labels, value) in series(metrics, "apiserver_request_total") {
+        let label = |name: &str| labels.get(name).copied().unwrap_or_default();
         if !label("resource").is_empty() {
             let resource = format!("{}/{}", label("resource"), label("subresource"));
             let key = format!(
@@ -171,7 +202,7 @@ fn parse_requests(metrics: &str) -> BTreeMap<String, u64> {
                 resource.trim_end_matches('/'),
                 label("code")
             );
-            *counts.entry(key).or_default() += value.parse::<f64>().unwrap_or(0.0) as u64;
+            *counts.entry(key).or_default() += value as u64;
         }
     }
     counts

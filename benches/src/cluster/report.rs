@@ -20,6 +20,18 @@ pub(super) struct Report {
     /// List requests during the rollout; unknown without the API server's metrics.
     pub(super) relists: Option<u64>,
     pub(super) requests: BTreeMap<String, u64>,
+    /// Of the kinds of calls for one object, and of those for lists: the highest 99th percentile, as the
+    /// upper bound of its bucket. Kubernetes' objectives are 1 s and 30 s.
+    pub(super) slowest_p99_s: [f64; 2],
+    /// Written by anybody to the block device of the data directory while the cluster was idle.
+    pub(super) idle_device_bytes_per_s: f64,
+}
+
+impl Report {
+    /// The roles without the hollow nodes and the benchmark itself.
+    pub(super) fn control_plane(&self) -> impl Iterator<Item = &Cost> {
+        self.roles.iter().filter(|it| it.role != "agent" && it.role != "bench")
+    }
 }
 
 /// Rates count from the creation of the Deployment to its last pod reaching that state.
@@ -38,12 +50,12 @@ pub(super) struct Rollout {
 #[derive(Serialize)]
 pub(super) struct Cost {
     role: String,
-    idle_cores: f64,
-    cpu_ms_per_pod: f64,
+    pub(super) idle_cores: f64,
+    pub(super) cpu_ms_per_pod: f64,
     /// The same less the idle load (node heartbeats) for that time.
     net_cpu_ms_per_pod: f64,
-    idle_mib: u64,
-    final_mib: u64,
+    pub(super) idle_mib: u64,
+    pub(super) final_mib: u64,
     peak_mib: u64,
 }
 
@@ -105,6 +117,8 @@ impl fmt::Display for Report {
             "created to Ready: p50 {:.2} s, p99 {:.2} s",
             rollout.startup_p50_s, rollout.startup_p99_s
         )?;
+        let [object, list] = self.slowest_p99_s;
+        writeln!(f, "API calls: p99 at most {object} s for an object, {list} s for a list")?;
         let relists = self.relists.map_or("unknown".to_owned(), |count| count.to_string());
         writeln!(
             f,
@@ -113,13 +127,13 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "{:20}idle cores CPU ms/pod  less idle   idle MiB  final MiB   peak MiB",
+            "{:25}idle cores CPU ms/pod  less idle   idle MiB  final MiB   peak MiB",
             "role"
         )?;
         for cost in &self.roles {
             writeln!(
                 f,
-                "{:19}{:11.2}{:11.2}{:11.2}{:11}{:11}{:11}",
+                "{:24}{:11.2}{:11.2}{:11.2}{:11}{:11}{:11}",
                 cost.role,
                 cost.idle_cores,
                 cost.cpu_ms_per_pod,

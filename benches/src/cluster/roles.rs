@@ -14,6 +14,8 @@ use serde_json::json;
 use super::{Options, POLL, RUN_LABEL, connect, observe};
 use crate::load::server::{cpu_s, status_kib};
 
+pub(super) const CLUSTER_CIDR: &str = "10.128.0.0/9";
+
 pub(super) struct Roles {
     program: PathBuf,
     directory: PathBuf,
@@ -26,6 +28,8 @@ pub(super) struct Roles {
 pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) processes: Vec<Usage>,
+    /// All that has been written to the block device of the data directory.
+    pub(super) device_bytes: u64,
 }
 
 pub(super) struct Usage {
@@ -37,9 +41,13 @@ pub(super) struct Usage {
 
 impl Roles {
     /// Starts nothing yet. `foreign` processes are measured, too.
-    pub(super) fn new(options: &Options, foreign: &[u32]) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        options: &Options,
+        data: Option<PathBuf>,
+        foreign: &[u32],
+    ) -> anyhow::Result<Self> {
         let temporary = tempfile::tempdir()?;
-        let directory = options.data_dir.clone().unwrap_or_else(|| temporary.path().join("data"));
+        let directory = data.unwrap_or_else(|| temporary.path().join("data"));
         let made = std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700)
             .create(&directory);
         made.with_context(|| format!("cannot create {}", directory.display()))?;
@@ -58,9 +66,7 @@ impl Roles {
 
     /// Starts store, API server, scheduler and controllers. Returns an administrator's kubeconfig.
     pub(super) async fn start_control_plane(&self) -> anyhow::Result<PathBuf> {
-        let free = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-        let (peer, port) = (free[0].local_addr()?, free[1].local_addr()?.port());
-        drop(free);
+        let [peer, port] = free_ports()?;
         let store = format!("unix://{}", self.directory.join("store.sock").display());
         self.start(
             "store",
@@ -70,7 +76,7 @@ impl Roles {
                 &store,
                 "--advertise-client-urls",
                 &store,
-                &format!("--listen-peer-urls=http://{peer}"),
+                &format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
             ],
         )?;
         self.wait_for_file("store.sock").await;
@@ -82,29 +88,42 @@ impl Roles {
                 "--bind-address=127.0.0.1",
                 &format!("--secure-port={port}"),
                 "--admin-kubeconfig=admin.conf",
+                "--history-dir=history",
             ],
         )?;
         self.wait_for_file("admin.conf").await;
-        let admin = self.kubeconfig("bench.conf", port, "bench", Some("system:masters"))?;
-        let client = connect(&admin).await?;
-        while observe::get(&client, "/readyz").await.is_err() {
-            tokio::time::sleep(POLL).await;
-        }
-        self.kubeconfig("scheduler.conf", port, "system:kube-scheduler", None)?;
+        let admin = self.wait_for_api(port).await?;
         self.start("scheduler", &["--kubeconfig=scheduler.conf"])?;
-        self.kubeconfig("controllers.conf", port, "system:kube-controller-manager", None)?;
         self.start(
             "controller-manager",
             &[
                 "--kubeconfig=controllers.conf",
                 "--root-ca-file=pki/ca.crt",
-                "--cluster-cidr=10.128.0.0/9",
+                &format!("--cluster-cidr={CLUSTER_CIDR}"),
             ],
         )?;
-        while observe::leaders(&client).await.contains(&None) {
+        Self::wait_for_leaders(&admin).await?;
+        Ok(admin)
+    }
+
+    /// Writes the kubeconfigs and waits until the API server is ready. Returns the administrator's.
+    pub(super) async fn wait_for_api(&self, port: u16) -> anyhow::Result<PathBuf> {
+        self.kubeconfig("scheduler.conf", port, "system:kube-scheduler", None)?;
+        self.kubeconfig("controllers.conf", port, "system:kube-controller-manager", None)?;
+        let admin = self.kubeconfig("bench.conf", port, "bench", Some("system:masters"))?;
+        let client = connect(&admin).await?;
+        while observe::get(&client, "/readyz").await.is_err() {
             tokio::time::sleep(POLL).await;
         }
         Ok(admin)
+    }
+
+    pub(super) async fn wait_for_leaders(admin: &Path) -> anyhow::Result<()> {
+        let client = connect(admin).await?;
+        while observe::leaders(&client).await.contains(&None) {
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
     }
 
     pub(super) fn start_nodes(
@@ -153,7 +172,19 @@ impl Roles {
             processes.push(usage(name.trim(), *pid));
         }
         processes.push(usage("bench", std::process::id()));
-        Sample { at: clock::now(), processes }
+        Sample { at: clock::now(), processes, device_bytes: self.device_bytes().unwrap_or(0) }
+    }
+
+    fn device_bytes(&self) -> Option<u64> {
+        const SECTOR_BYTES: u64 = 512;
+        let device = rustix::fs::stat(&self.directory).ok()?.st_dev;
+        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let counters = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+        Some(counters.split_whitespace().nth(6)?.parse::<u64>().ok()? * SECTOR_BYTES)
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
     }
 
     fn log(&self, role: &str) -> PathBuf {
@@ -161,9 +192,17 @@ impl Roles {
     }
 
     fn start(&self, role: &'static str, arguments: &[&str]) -> anyhow::Result<()> {
+        self.spawn(role, &self.program, &[&[role], arguments].concat())
+    }
+
+    pub(super) fn spawn(
+        &self,
+        role: &'static str,
+        program: &Path,
+        arguments: &[&str],
+    ) -> anyhow::Result<()> {
         let log = File::create(self.log(role))?;
-        let child = Command::new(&self.program)
-            .arg(role)
+        let child = Command::new(program)
             .args(arguments)
             .current_dir(&self.directory)
             .stdin(Stdio::null())
@@ -214,6 +253,17 @@ impl Roles {
         fs::write(&path, format!("{config:#}"))?;
         Ok(path)
     }
+}
+
+/// Different ports that are free on loopback.
+pub(super) fn free_ports<const N: usize>() -> std::io::Result<[u16; N]> {
+    let (mut ports, mut held) = ([0; N], Vec::new());
+    for port in &mut ports {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *port = listener.local_addr()?.port();
+        held.push(listener);
+    }
+    Ok(ports)
 }
 
 impl Drop for Roles {

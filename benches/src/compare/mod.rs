@@ -11,6 +11,8 @@ mod loads;
 mod report;
 mod servers;
 
+pub(crate) use self::report::median;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -1,0 +1,76 @@
+//! Starts etcd and Kubernetes' own control plane, with the clients' rate limits lifted.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde_json::json;
+
+use super::roles::{CLUSTER_CIDR, Roles, free_ports};
+
+const QPS: u32 = 100_000;
+
+impl Roles {
+    /// Starts the programs in `programs`. Returns an administrator's kubeconfig.
+    pub(super) async fn start_kubernetes(&self, programs: &Path) -> anyhow::Result<PathBuf> {
+        let programs = programs.canonicalize()?;
+        let start = |name: &'static str, flags: &str| {
+            self.spawn(name, &programs.join(name), &flags.split_whitespace().collect::<Vec<_>>())
+        };
+        self.write_pki()?;
+        let [client, peer, port] = free_ports()?;
+        let (client, peer) =
+            (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
+        let flags = format!(
+            "--data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
+             --initial-cluster=default={peer} --log-level=warn"
+        );
+        start("etcd", &flags)?;
+        let flags = format!(
+            "--etcd-servers={client} --bind-address=127.0.0.1 --secure-port={port} \
+             --advertise-address=192.0.2.1 --endpoint-reconciler-type=none \
+             --tls-cert-file=pki/serving.crt --tls-private-key-file=pki/serving.key \
+             --client-ca-file=pki/ca.crt --authorization-mode=Node,RBAC \
+             --service-account-issuer=https://kubernetes.default.svc \
+             --service-account-key-file=pki/sa.key --service-account-signing-key-file=pki/sa.key \
+             --service-cluster-ip-range=10.96.0.0/16"
+        );
+        start("kube-apiserver", &flags)?;
+        let admin = self.wait_for_api(port).await?;
+        let scheduler = json!({
+            "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": "scheduler.conf", "qps": QPS, "burst": QPS},
+        });
+        fs::write(self.file("scheduler.json"), scheduler.to_string())?;
+        start("kube-scheduler", "--config=scheduler.json --secure-port=0")?;
+        let flags = format!(
+            "--kubeconfig=controllers.conf --secure-port=0 --root-ca-file=pki/ca.crt \
+             --use-service-account-credentials --service-account-private-key-file=pki/sa.key \
+             --allocate-node-cidrs --cluster-cidr={CLUSTER_CIDR} \
+             --kube-api-qps={QPS} --kube-api-burst={QPS}"
+        );
+        start("kube-controller-manager", &flags)?;
+        Self::wait_for_leaders(&admin).await?;
+        Ok(admin)
+    }
+
+    fn write_pki(&self) -> anyhow::Result<()> {
+        fs::create_dir(self.file("pki"))?;
+        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let mut ca = CertificateParams::default();
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        ca.distinguished_name.push(DnType::CommonName, "kubernetes");
+        let serving = CertificateParams::new(["127.0.0.1".to_owned()])?;
+        for (name, pem) in [
+            ("ca.crt", ca.self_signed(&ca_key)?.pem()),
+            ("ca.key", ca_key.serialize_pem()),
+            ("serving.crt", serving.signed_by(&key, &Issuer::from_params(&ca, &ca_key))?.pem()),
+            ("serving.key", key.serialize_pem()),
+            ("sa.key", KeyPair::generate()?.serialize_pem()),
+        ] {
+            fs::write(self.file("pki").join(name), pem)?;
+        }
+        Ok(())
+    }
+}
