@@ -15,6 +15,7 @@ pub mod floating;
 pub mod host_ports;
 pub mod limits;
 mod links;
+mod metrics;
 mod monitor;
 mod names;
 mod netlink;

@@ -4,14 +4,14 @@
 //! what for: the proxy, the names and the pods' environment read here. A newcomer's trap: a service
 //! without endpoints and one whose endpoints are not listed yet look the same until both are synced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
-use kijabi_client::well_known::SERVICE_LABEL;
+use kijabi_client::well_known::{SERVICE_LABEL, TRIGGER_TIME};
 use kijabi_common::tasks::Shutdown;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -39,6 +39,8 @@ pub struct Directory {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     keys: Mutex<BTreeSet<Key>>,
+    /// For changed slices, the time of what has caused the change, in milliseconds since 1970.
+    triggers: Mutex<BTreeMap<Key, i64>>,
     more: Notify,
 }
 
@@ -93,7 +95,13 @@ impl Directory {
         let told = changes.clone();
         self.services.subscribe(move |change| told.add([Key::of(&**change.latest())]));
         let told = changes.clone();
+        let since = kijabi_common::clock::wall_ms() as i64;
         self.slices.subscribe(move |change| {
+            let [old, new] = [&change.old, &change.new].map(|it| trigger_time(it.as_ref()?));
+            // What happened before this agent ran says nothing about its speed.
+            if let Some(time) = new.filter(|time| *time >= since && new != old) {
+                told.triggers.lock().entry(Key::of(&**change.latest())).or_insert(time);
+            }
             // A slice may pass from one service to another.
             let both = [&change.old, &change.new].into_iter().flatten();
             told.add(both.filter_map(|slice| service_of(slice)));
@@ -141,6 +149,11 @@ fn addresses_of_endpoints(slice: &EndpointSlice) -> Vec<String> {
     endpoints.filter_map(|it| it.addresses.first().cloned()).collect()
 }
 
+fn trigger_time(slice: &EndpointSlice) -> Option<i64> {
+    let text = slice.metadata.annotations.as_ref()?.get(TRIGGER_TIME)?;
+    text.parse().ok().map(jiff::Timestamp::as_millisecond)
+}
+
 fn service_of(slice: &EndpointSlice) -> Option<Key> {
     let name = slice.metadata.labels.as_ref()?.get(SERVICE_LABEL)?;
     Some(Key::new(slice.metadata.namespace.clone().unwrap_or_default(), name.clone()))
@@ -158,6 +171,11 @@ impl Changes {
     /// What changed since the last call.
     pub(crate) fn take(&self) -> BTreeSet<Key> {
         std::mem::take(&mut *self.keys.lock())
+    }
+
+    /// When the changes of slices since the last call were caused.
+    pub(crate) fn take_triggers(&self) -> BTreeMap<Key, i64> {
+        std::mem::take(&mut *self.triggers.lock())
     }
 
     /// Resolves when there may be something to take.

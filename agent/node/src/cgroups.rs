@@ -66,6 +66,15 @@ impl Cgroups {
 
     /// Creates `group` if needed and sets its limits. The error names the file that failed.
     pub(crate) fn apply(&self, group: &str, limits: &Limits) -> Result<(), String> {
+        let Some(any) = self.0.get("cpu").or(self.0.values().next()) else { return Ok(()) };
+        let exists = any.root.join(group.trim_start_matches('/')).is_dir();
+        let began = kijabi_common::clock::now();
+        let written = self.write(group, limits);
+        crate::metrics::cgroup_written(if exists { "update" } else { "create" }, began.elapsed());
+        written
+    }
+
+    fn write(&self, group: &str, limits: &Limits) -> Result<(), String> {
         for (controller, hierarchy) in &self.0 {
             let files = files(controller, hierarchy.is_v2, limits);
             if files.is_empty() {

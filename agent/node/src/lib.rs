@@ -27,6 +27,7 @@ pub mod image;
 mod known;
 pub mod limits;
 pub mod log_file;
+mod metrics;
 mod network;
 pub mod node;
 mod orders;
@@ -64,6 +65,11 @@ pub use kijabi_network::policies;
 
 /// The version the Node reports as `kubeletVersion`.
 pub const KUBELET_VERSION: &str = "v1.36.2";
+/// What a node declares in its status, in the order that the API server requires.
+const DECLARED_FEATURES: [&str; 2] = [
+    kijabi_client::well_known::RESIZES_POD_LEVEL,
+    kijabi_client::well_known::RESIZES_INIT_CONTAINERS,
+];
 
 /// Everything the agent of one node needs.
 #[derive(Clone)]
@@ -94,6 +100,8 @@ pub struct Config {
     pub node_ip: Option<IpAddr>,
     /// The port of the service proxy's `/healthz` and `/livez`, on all addresses; `None`: not served.
     pub proxy_health_port: Option<u16>,
+    /// The port of the metrics of the service proxy and the DNS server, at the node's address.
+    pub proxy_metrics_port: Option<u16>,
     /// Labels set on the Node beside the well-known ones.
     pub labels: BTreeMap<String, String>,
     /// Taints the Node is registered with.
@@ -132,7 +140,13 @@ impl Config {
 
     fn reserved_ports(&self) -> kijabi_network::ReservedPorts {
         let server = self.server.as_ref().map(|it| it.bind.port());
-        let own = self.own_ports.iter().copied().chain(server).chain(self.proxy_health_port);
+        let own = self
+            .own_ports
+            .iter()
+            .copied()
+            .chain(server)
+            .chain(self.proxy_health_port)
+            .chain(self.proxy_metrics_port);
         self.network.reserved(own)
     }
 
@@ -152,6 +166,7 @@ impl Config {
             ingress_ports: Vec::new(),
             node_ip: None,
             proxy_health_port: Some(10256),
+            proxy_metrics_port: Some(10249),
             labels: BTreeMap::new(),
             taints: Vec::new(),
             cluster_dns: Vec::new(),

@@ -78,6 +78,7 @@ impl Network<'_> {
             dns,
             dns_standbys,
             health_port: config.proxy_health_port,
+            metrics_address: config.proxy_metrics_port.map(|port| (shared.node.ip, port).into()),
             reserved: host.reserved_ports.clone(),
             events,
             monitor: host.network.clone(),

@@ -7,6 +7,8 @@ pub mod backoff;
 pub mod clock;
 pub mod config_text;
 #[cfg(feature = "runtime")]
+pub mod metrics;
+#[cfg(feature = "runtime")]
 pub mod panics;
 pub mod rng;
 #[cfg(feature = "runtime")]

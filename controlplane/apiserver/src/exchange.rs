@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -63,6 +65,8 @@ struct Remarks {
     annotations: BTreeMap<String, String>,
     audited: Audited,
     requested: Option<Value>,
+    /// The time spent waiting for others, and the end of the last such wait.
+    waited: (Duration, Option<Instant>),
 }
 
 /// How much of what a client sends is kept for the audit log.
@@ -90,6 +94,20 @@ impl Warnings {
     /// All warnings, in order, leaving none.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().warnings)
+    }
+
+    /// Waits for something that is not this server's own work. Waits that overlap count once.
+    pub(crate) async fn wait<T>(&self, other: impl Future<Output = T>) -> T {
+        let began = clock::now();
+        let output = other.await;
+        let (now, (total, last_end)) = (clock::now(), &mut self.0.lock().waited);
+        *total += now - last_end.replace(now).map_or(began, |end| end.max(began));
+        output
+    }
+
+    /// The time spent in [`Self::wait`].
+    pub(crate) fn waiting(&self) -> Duration {
+        self.0.lock().waited.0
     }
 
     /// Says how much the audit log wants to know.

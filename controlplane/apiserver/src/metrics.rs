@@ -4,12 +4,12 @@
 //! labels come from parsed requests, so only known verbs and served resources become label values;
 //! anything else would let a client make endless series.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use kijabi_common::metrics::Component::ApiServer;
 use prometheus::{
-    Encoder as _, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry,
-    TextEncoder,
+    Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry,
 };
 
 use crate::request::RequestInfo;
@@ -19,6 +19,63 @@ const DURATION_BUCKETS: &[f64] = &[
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
     10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
 ];
+
+/// The remaining life of client certificates: half an hour to a year.
+const CERTIFICATE_BUCKETS: &[f64] = &[
+    0.0,
+    1_800.0,
+    3_600.0,
+    7_200.0,
+    21_600.0,
+    43_200.0,
+    86_400.0,
+    172_800.0,
+    345_600.0,
+    604_800.0,
+    2_592_000.0,
+    7_776_000.0,
+    15_552_000.0,
+    31_104_000.0,
+];
+const PLACE: [&str; 6] = ["verb", "group", "version", "resource", "subresource", "scope"];
+
+static OWN_DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
+    let help =
+        "How long answers took, less the time in webhooks and in the queues of flow control.";
+    let name = "apiserver_request_sli_duration_seconds";
+    ApiServer.histogram(name, help, &PLACE, &DURATION_BUCKETS[2..])
+});
+static CERTIFICATES: LazyLock<Histogram> = LazyLock::new(|| {
+    let help = "The remaining life of the certificate that a request was authenticated with.";
+    let name = "apiserver_client_certificate_expiration_seconds";
+    ApiServer.histogram(name, help, &[], CERTIFICATE_BUCKETS).with_label_values::<&str>(&[])
+});
+static UNAVAILABLE: LazyLock<(IntGaugeVec, IntCounterVec)> = LazyLock::new(|| {
+    let name = "aggregator_unavailable_apiservice";
+    let outages = "How often an APIService became unavailable.";
+    (
+        ApiServer.gauge(name, "1 while an APIService is unavailable.", &["name"]),
+        ApiServer.counter(&format!("{name}_total"), outages, &["name", "reason"]),
+    )
+});
+
+/// Counts a request with a client certificate that is valid for so many more seconds.
+pub(crate) fn certificate_used(seconds_left: i64) {
+    CERTIFICATES.observe(seconds_left as f64);
+}
+
+/// Sets the state of all APIServices: each name with the reason for which it is unavailable.
+pub(crate) fn set_availability<'a>(services: impl Iterator<Item = (&'a str, Option<&'a str>)>) {
+    let (gauge, outages) = &*UNAVAILABLE;
+    let states: Vec<_> = services.map(|it| (it, gauge.with_label_values(&[it.0]).get())).collect();
+    gauge.reset();
+    for ((name, reason), before) in states {
+        gauge.with_label_values(&[name]).set(reason.is_some().into());
+        if let Some(reason) = reason.filter(|_| before == 0) {
+            outages.with_label_values(&[name, reason]).inc();
+        }
+    }
+}
 
 /// The figures.
 #[derive(Debug)]
@@ -50,7 +107,7 @@ impl Metrics {
             registry.register(Box::new(made.clone()))?;
             Ok::<_, prometheus::Error>(made)
         };
-        let place = ["verb", "group", "version", "resource", "subresource", "scope"];
+        let place = PLACE;
         let requests = counter(
             "apiserver_request_total",
             "Requests by verb, resource, scope and answer code.",
@@ -124,6 +181,13 @@ impl Metrics {
         }
     }
 
+    /// Counts the time that a finished request took of the server itself.
+    pub(crate) fn worked(info: &RequestInfo, served: bool, took: Duration) {
+        if !info.is_long_running() {
+            OWN_DURATIONS.with_label_values(&labels(info, served)).observe(took.as_secs_f64());
+        }
+    }
+
     /// Counts a request that ran out of time.
     pub fn timed_out(&self, info: &RequestInfo, served: bool) {
         let with_code = [&labels(info, served)[..], &["504"]].concat();
@@ -158,14 +222,9 @@ impl Metrics {
             self.objects.with_label_values(&labels).set(size(cache.len()));
             self.window.with_label_values(&labels).set(size(cache.window_len()));
         }
-        let mut text = Vec::new();
         let mut all = self.registry.gather();
-        // What other parts of this process count.
-        all.extend(prometheus::gather());
-        if let Err(error) = TextEncoder::new().encode(&all, &mut text) {
-            tracing::warn!(%error, "cannot encode metrics");
-        }
-        text
+        all.extend(ApiServer.gather());
+        kijabi_common::metrics::text(&all).into_bytes()
     }
 }
 

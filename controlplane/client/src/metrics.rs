@@ -1,11 +1,66 @@
 //! Figures of the controllers' queues and caches.
 //!
-//! Owns: the metrics, one set a process, in Prometheus' default registry. Must not know: who reads
-//! them; in `kijabi up` that is the API server's `/metrics`.
+//! One set for the process: the controller manager's for what kube-prometheus reads of it, and the
+//! others in Prometheus' default registry.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
+use kijabi_common::metrics::Component::Controllers;
+use kijabi_common::metrics::exponential;
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts};
+
+static ADDS: LazyLock<IntCounterVec> =
+    LazyLock::new(|| Controllers.counter("workqueue_adds_total", "Keys queued.", &["name"]));
+static DEPTH: LazyLock<IntGaugeVec> =
+    LazyLock::new(|| Controllers.gauge("workqueue_depth", "Keys that wait.", &["name"]));
+static WAITS: LazyLock<HistogramVec> = LazyLock::new(|| {
+    durations("workqueue_queue_duration_seconds", "How long a key waited for a worker.")
+});
+static PASSES: LazyLock<HistogramVec> =
+    LazyLock::new(|| durations("workqueue_work_duration_seconds", "Time to reconcile a key."));
+
+fn durations(name: &str, help: &str) -> HistogramVec {
+    Controllers.histogram(name, help, &["name"], &exponential(1e-8, 10.0, 10))
+}
+
+/// The metrics of one work queue.
+#[derive(Debug)]
+pub(crate) struct QueueMeters {
+    adds: IntCounter,
+    depth: IntGauge,
+    waits: Histogram,
+}
+
+impl QueueMeters {
+    pub(crate) fn of(name: &str) -> Self {
+        Self {
+            adds: ADDS.with_label_values(&[name]),
+            depth: DEPTH.with_label_values(&[name]),
+            waits: WAITS.with_label_values(&[name]),
+        }
+    }
+
+    pub(crate) fn added(&self) {
+        self.adds.inc();
+        self.depth.inc();
+    }
+
+    /// The queue ends with so many keys in it.
+    pub(crate) fn abandoned(&self, keys: usize) {
+        self.depth.sub(keys as i64);
+    }
+
+    pub(crate) fn taken(&self, waited: Duration) {
+        self.depth.dec();
+        self.waits.observe(waited.as_secs_f64());
+    }
+}
+
+/// Counts a pass of a worker of the queue `name`.
+pub fn worked(name: &str, took: Duration) {
+    PASSES.with_label_values(&[name]).observe(took.as_secs_f64());
+}
 
 static RETRIES: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let about = Opts::new("workqueue_retries_total", "Keys that failed and are tried again.");

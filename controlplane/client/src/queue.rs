@@ -13,9 +13,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::limits;
+use crate::metrics::QueueMeters;
 
 struct State<K> {
-    ready: VecDeque<K>,
+    /// Each with the time at which it became due.
+    ready: VecDeque<(K, Instant)>,
     /// In `ready`, or to come back when its present work is done. Bounded by the objects there are.
     dirty: BTreeSet<K>,
     working: BTreeSet<K>,
@@ -23,6 +25,15 @@ struct State<K> {
     later_at: BTreeMap<K, (Instant, u64)>,
     failures: BTreeMap<K, u32>,
     sequence: u64,
+    meters: Option<QueueMeters>,
+}
+
+impl<K> Drop for State<K> {
+    fn drop(&mut self) {
+        if let Some(meters) = &self.meters {
+            meters.abandoned(self.dirty.len());
+        }
+    }
 }
 
 /// A deduplicating queue with delays and per-key backoff.
@@ -59,9 +70,18 @@ impl<K: Ord + Clone> WorkQueue<K> {
                 later_at: BTreeMap::new(),
                 failures: BTreeMap::new(),
                 sequence: 0,
+                meters: None,
             }),
             changed: Notify::new(),
         }
+    }
+
+    /// Counts it in the controller manager's `workqueue_*` metrics from now on.
+    pub fn measure(&self, name: &str) {
+        let mut state = self.state.lock();
+        let meters = QueueMeters::of(name);
+        state.dirty.iter().for_each(|_| meters.added());
+        state.meters = Some(meters);
     }
 
     /// Makes `key` due now.
@@ -125,7 +145,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
         let mut state = self.state.lock();
         state.working.remove(key);
         if state.dirty.contains(key) {
-            state.ready.push_back(key.clone());
+            state.ready.push_back((key.clone(), clock::now()));
             drop(state);
             self.changed.notify_one();
         }
@@ -144,8 +164,12 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
 impl<K: Ord + Clone> State<K> {
     fn make_ready(&mut self, key: K) {
-        if self.dirty.insert(key.clone()) && !self.working.contains(&key) {
-            self.ready.push_back(key);
+        if !self.dirty.insert(key.clone()) {
+            return;
+        }
+        self.meters.iter().for_each(QueueMeters::added);
+        if !self.working.contains(&key) {
+            self.ready.push_back((key, clock::now()));
         }
     }
 
@@ -172,7 +196,10 @@ impl<K: Ord + Clone> State<K> {
 
     fn pop(&mut self, now: Instant) -> Option<K> {
         self.promote(now);
-        let key = self.ready.pop_front()?;
+        let (key, due) = self.ready.pop_front()?;
+        if let Some(meters) = &self.meters {
+            meters.taken(now.saturating_duration_since(due));
+        }
         self.dirty.remove(&key);
         self.working.insert(key.clone());
         Some(key)

@@ -58,6 +58,7 @@ pub(crate) fn spawn<R: Reconcile>(
     queue: Arc<WorkQueue<R::Key>>,
     count: usize,
 ) {
+    queue.measure(R::NAME);
     let listed = caches.into_listed();
     let complaints = Arc::new(Complaints::default());
     for _ in 0..count {
@@ -82,12 +83,14 @@ async fn work<R: Reconcile>(
 ) {
     loop {
         let key = queue.next().await;
+        let began = clock::now();
         let pass = panics::catch_async(R::NAME, async { controller.reconcile(&key).await });
         let (outcome, busy) = longest_poll(pass).await;
         let outcome = outcome.unwrap_or_else(|panic| {
             tracing::error!(controller = R::NAME, %key, "reconcile panicked");
             Err(Error::NotYet(panic.to_string()))
         });
+        metrics::worked(R::NAME, began.elapsed());
         release(&queue, &key, busy);
         match outcome {
             Ok(again) => {

@@ -42,3 +42,11 @@ pub const SERVICE_LB: &str = "kijabi.io/servicelb";
 pub const LOCAL_PATH: &str = "kijabi/local-path";
 /// The label with a local volume's node.
 pub const NODE_LABEL: &str = "kijabi/node";
+/// The annotation of an EndpointSlice with the time of the change that it was last written for.
+pub const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
+/// The declared feature of nodes that resize pod-level resources.
+pub const RESIZES_POD_LEVEL: &str = "InPlacePodLevelResourcesVerticalScaling";
+/// The declared feature of nodes that resize init containers other than sidecars.
+pub const RESIZES_INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
+/// The declared feature of nodes that know the restart action `RestartAllContainers`.
+pub const RESTARTS_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";

@@ -107,9 +107,19 @@ enum Place {
     InFlight(u64),
 }
 
+/// One try to place a pod.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attempt {
+    /// From 1.
+    pub(crate) number: u32,
+    pub(crate) began: Instant,
+    pub(crate) first_began: Instant,
+}
+
 struct Entry {
     pod: Arc<PodInfo>,
     attempts: u32,
+    first_tried: Option<Instant>,
     refused_by: PluginSet,
     place: Place,
     changed_in_flight: bool,
@@ -150,6 +160,7 @@ impl Queue {
             let entry = Entry {
                 pod,
                 attempts: 0,
+                first_tried: None,
                 changed_in_flight: false,
                 refused_by: PluginSet::default(),
                 place: if gated { Place::Gated } else { Place::InFlight(0) },
@@ -180,12 +191,18 @@ impl Queue {
 
     /// The next pod to place, if one is due. [`Self::remove`] or a refusal must follow.
     pub fn pop(&mut self, now: Instant) -> Option<Arc<PodInfo>> {
+        self.attempt(now).map(|(pod, _)| pod)
+    }
+
+    /// Like [`Self::pop`].
+    pub(crate) fn attempt(&mut self, now: Instant) -> Option<(Arc<PodInfo>, Attempt)> {
         self.promote(now);
         let (_, _, uid) = self.active.pop_first()?;
         let entry = self.entries.get_mut(&uid)?;
         entry.attempts += 1;
         entry.place = Place::InFlight(self.happened);
-        Some(entry.pod.clone())
+        let first_began = *entry.first_tried.get_or_insert(now);
+        Some((entry.pod.clone(), Attempt { number: entry.attempts, began: now, first_began }))
     }
 
     /// Whether the pod is still to be placed.

@@ -24,7 +24,7 @@ use crate::extender::{self, Extender};
 use crate::plugins::dynamic_resources::bind::{deallocate_unused, pre_bind};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::preemption::Preemption;
-use crate::queue::{Event, Queue};
+use crate::queue::{Attempt, Event, Queue};
 use crate::schedule::{self, Advice, Next, Unschedulable};
 use crate::{Config, Options, limits, metrics, volumes, watch};
 
@@ -104,12 +104,11 @@ pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term:
 async fn place_pods(term: &Arc<Term>) {
     loop {
         let permit = acquire(&term.binds).await;
-        let pod = next_pod(&term.shared).await;
-        let start = clock::now();
+        let (pod, attempt) = next_pod(&term.shared).await;
         let advice = match term.consult(&pod).await {
             Ok(advice) => advice,
             Err(message) => {
-                term.fail(&pod, message).await;
+                term.fail(&pod, attempt, message).await;
                 continue;
             }
         };
@@ -118,20 +117,21 @@ async fn place_pods(term: &Arc<Term>) {
                 Ok(Some(decision)) => decision,
                 Ok(None) => continue,
                 Err(panic) => {
-                    term.fail(&pod, panic.to_string()).await;
+                    term.fail(&pod, attempt, panic.to_string()).await;
                     continue;
                 }
             };
-        metrics::decided(start.elapsed());
+        metrics::decided(attempt.began.elapsed());
         match decision {
             Ok(node) => {
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_until("bind", cut, async move {
-                    term.bind(&pod, &node, permit).await;
+                    term.bind(&pod, attempt, &node, permit).await;
                 });
             }
             Err(refused) => {
                 drop(permit);
+                metrics::attempted(&pod.profile.name, "unschedulable", attempt);
                 deallocate_unused(&term.client, &term.shared, &pod).await;
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
@@ -148,14 +148,14 @@ async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     semaphore.clone().acquire_owned().await.expect("these semaphores are never closed")
 }
 
-async fn next_pod(shared: &Shared) -> Arc<PodInfo> {
+async fn next_pod(shared: &Shared) -> (Arc<PodInfo>, Attempt) {
     loop {
         let woken = shared.wake.notified();
         let due = {
             let mut state = shared.state.lock();
             metrics::pending(state.queue.lengths());
-            if let Some(pod) = state.queue.pop(clock::now()) {
-                return pod;
+            if let Some(next) = state.queue.attempt(clock::now()) {
+                return next;
             }
             state.queue.next_due()
         };
@@ -239,9 +239,9 @@ impl Term {
     }
 
     /// An attempt ended in an error: the pod says so and is tried again after its backoff.
-    async fn fail(&self, pod: &PodInfo, message: String) {
+    async fn fail(&self, pod: &PodInfo, attempt: Attempt, message: String) {
         tracing::warn!(pod = %pod.key, error = message, "scheduling failed");
-        metrics::attempted(&pod.profile.name, "error");
+        metrics::attempted(&pod.profile.name, "error", attempt);
         self.shared.state.lock().queue.failed(&pod.uid, clock::now());
         self.shared.wake.notify_one();
         let Some(object) = self.object(pod) else { return };
@@ -295,7 +295,13 @@ impl Term {
         }
     }
 
-    async fn bind(&self, pod: &Arc<PodInfo>, node: &str, permit: OwnedSemaphorePermit) {
+    async fn bind(
+        &self,
+        pod: &Arc<PodInfo>,
+        attempt: Attempt,
+        node: &str,
+        permit: OwnedSemaphorePermit,
+    ) {
         let reserved = self.shared.state.lock().cluster.storage.reserved(&pod.uid).cloned();
         let mut permit = Some(permit);
         let mut outcome = pre_bind(&self.client, &self.shared, pod).await;
@@ -321,7 +327,7 @@ impl Term {
         match outcome {
             Ok(()) => {
                 self.shared.state.lock().queue.remove(&pod.uid);
-                metrics::attempted(&pod.profile.name, "scheduled");
+                metrics::attempted(&pod.profile.name, "scheduled", attempt);
                 if let Some(object) = self.object(pod) {
                     let message = format!("Successfully assigned {} to {node}", pod.key);
                     self.note(pod, &object, SCHEDULED, message);
@@ -334,7 +340,7 @@ impl Term {
                     state.queue.notice(Event::PodRemoved, clock::now());
                 }
                 let _permit = acquire(&self.status_writes).await;
-                self.fail(pod, message).await;
+                self.fail(pod, attempt, message).await;
             }
         }
     }
@@ -363,7 +369,6 @@ impl Term {
     async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
-        metrics::attempted(&pod.profile.name, "unschedulable");
         self.note(pod, &object, FAILED, refused.message.clone());
         let present = nominated_node(&object);
         let nominated = match &refused.next {

@@ -38,3 +38,10 @@ pub(super) fn label_node(admin: Client, node_name: String, stop: &Shutdown) {
     let label = move || up::label_control_plane(admin.clone(), node_name.clone());
     owner().spawn_until("node-role", stop, label);
 }
+
+/// Keeps the metrics of this machine's certificates up to date.
+pub(super) fn follow_certificates(data: &std::path::Path, stop: &Shutdown) {
+    let data = data.to_owned();
+    let follow = move || super::vitals::follow_certificates(data.clone());
+    owner().spawn_until("certificate-metrics", stop, follow);
+}

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::{OnError, supervise};
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::Pki;
 use tokio::task::JoinSet;
 
-use super::{component, up};
+use super::{component, serving, up};
 use crate::cli::ingress::IngressPorts;
 
 /// The names of roles in logs, metrics and health checks.
@@ -38,6 +39,8 @@ pub(crate) struct ControlPlaneClients<'a> {
     pub(crate) identity: String,
     pub(crate) cluster_cidr: String,
     pub(crate) node_monitor_grace_period: Duration,
+    /// Where scheduler and controllers serve their metrics, if anywhere.
+    pub(crate) metrics_address: Option<IpAddr>,
     pub(crate) ingress_address: IpAddr,
     pub(crate) ingress_ports: IngressPorts,
 }
@@ -107,7 +110,18 @@ impl ControlPlaneClients<'_> {
     /// Starts them, each as a client with an identity of its own.
     pub(crate) async fn start(self, roles: &mut Roles) -> anyhow::Result<()> {
         let kubeconfig = |user| self.pki.component_kubeconfig(user, None);
-        let client = component::client_via(&kubeconfig("system:kube-scheduler")?, self.via).await?;
+        let scheduler = kubeconfig("system:kube-scheduler")?;
+        let manager = kubeconfig("system:kube-controller-manager")?;
+        if let Some(address) = self.metrics_address {
+            for (port, kubeconfig) in
+                [(serving::SCHEDULER, &scheduler), (serving::CONTROLLERS, &manager)]
+            {
+                let reviewer =
+                    component::anonymous_client(port.component, kubeconfig, self.via).await?;
+                serving::start_in_machine(port, address, reviewer, &roles.stop).await?;
+            }
+        }
+        let client = component::client_for(Component::Scheduler, &scheduler, self.via).await?;
         let options = (self.data.to_owned(), client, self.identity.clone());
         roles.start(SCHEDULER, options, |(data, client, identity), stop| async move {
             // Read at each start, so that a repaired file needs no restart of the machine.
@@ -116,10 +130,10 @@ impl ControlPlaneClients<'_> {
             anyhow::Ok(kijabi_scheduler::run(options, stop).await?)
         });
 
-        let manager = kubeconfig("system:kube-controller-manager")?;
+        let anonymous = component::anonymous_client(Component::Controllers, &manager, self.via);
         let options = kijabi_controllers::Options {
-            client: component::client_via(&manager, self.via).await?,
-            anonymous_client: Some(component::anonymous_client(&manager, self.via).await?),
+            client: component::client_for(Component::Controllers, &manager, self.via).await?,
+            anonymous_client: Some(anonymous.await?),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             cluster_cidr: self.cluster_cidr.clone(),
             cluster_signing: Some(up::cluster_signing(self.data)),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use http::header::{ACCEPT, HeaderValue};
 use kijabi_common::config_text;
+use kijabi_common::metrics::Component;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::logging::lines;
 use kube::Client;
@@ -86,8 +87,9 @@ async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<
 }
 
 /// A role's client: its watches notice a server that has vanished without closing them.
-pub(crate) fn connect(config: kube::Config) -> anyhow::Result<Client> {
-    super::transport::client(&config, drop_managed_fields).context("the kubeconfig cannot be used")
+pub(crate) fn connect(config: kube::Config, of: Option<Component>) -> anyhow::Result<Client> {
+    super::transport::client(&config, of, drop_managed_fields)
+        .context("the kubeconfig cannot be used")
 }
 
 /// Asks for objects without `managedFields` (KEP-5958). No role reads them, and they are much of the
@@ -106,7 +108,7 @@ fn drop_managed_fields(mut request: http::Request<Body>) -> http::Request<Body> 
 
 /// A client of the API server from the text of a kubeconfig.
 pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
-    connect(config(kubeconfig, None).await?)
+    client_via(kubeconfig, None).await
 }
 
 /// The same, by another address than the kubeconfig's if one is given.
@@ -114,25 +116,35 @@ pub(crate) async fn client_via(
     kubeconfig: &str,
     server: Option<SocketAddr>,
 ) -> anyhow::Result<Client> {
-    let config = config(kubeconfig, server).await?;
-    connect(config)
+    connect(config(kubeconfig, server).await?, None)
+}
+
+/// The same for a component, in whose metrics the requests count.
+pub(crate) async fn client_for(
+    component: Component,
+    kubeconfig: &str,
+    server: Option<SocketAddr>,
+) -> anyhow::Result<Client> {
+    connect(config(kubeconfig, server).await?, Some(component))
 }
 
 /// A client that trusts the kubeconfig's server but presents none of its credentials.
 pub(crate) async fn anonymous_client(
+    component: Component,
     kubeconfig: &str,
     server: Option<SocketAddr>,
 ) -> anyhow::Result<Client> {
     let mut config = config(kubeconfig, server).await?;
     config.auth_info = kube::config::AuthInfo::default();
-    connect(config)
+    connect(config, Some(component))
 }
 
 /// A client of the API server from a kubeconfig file.
-pub(crate) async fn client_of_file(path: &Path) -> anyhow::Result<Client> {
+pub(crate) async fn client_of_file(path: &Path, of: Option<Component>) -> anyhow::Result<Client> {
     let text =
         config_text::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    client(&text).await.with_context(|| format!("in {}", path.display()))
+    let client = config(&text, None).await.and_then(|config| connect(config, of));
+    client.with_context(|| format!("in {}", path.display()))
 }
 
 /// Reads a KubeSchedulerConfiguration; the default one without a file.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_apiserver::ApiServer;
+use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::{Pki, StorePki, write_private};
@@ -23,7 +24,7 @@ use super::balancer;
 use super::balancer::Balancer;
 use super::clients::{self, ControlPlaneClients, Roles};
 use super::servers::Servers;
-use super::{chores, floating, holder, keys, moved, stored};
+use super::{chores, floating, holder, keys, moved, stored, vitals};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -91,6 +92,7 @@ async fn control_plane(
     let ended = tokio::select! {
         ended = with_store(settings, plane, data, local, term, store_ended) => ended,
         never = told => match never {},
+        never = vitals::follow_store(&member) => match never {},
     };
     // Whatever the reason is: a process must not end while the store is at work.
     member.shutdown().await;
@@ -160,9 +162,8 @@ async fn start_control_plane_clients(
     roles: &mut Roles,
 ) -> anyhow::Result<kube::Client> {
     let address = balancer.address();
-    let via = async |kubeconfig: &str| component::client_via(kubeconfig, Some(address)).await;
-
-    let node = via(&pki.node_kubeconfig(&settings.node_name)?).await?;
+    let node = pki.node_kubeconfig(&settings.node_name)?;
+    let node = component::client_for(Component::Kubelet, &node, Some(address)).await?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = holder::name(data, &settings.node_name)?;
@@ -173,6 +174,7 @@ async fn start_control_plane_clients(
         identity: holder.clone(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
         node_monitor_grace_period: grace_period(settings)?,
+        metrics_address: Some(settings.node_ip),
         ingress_address: settings.node_ip,
         ingress_ports: settings
             .control_plane
@@ -182,7 +184,7 @@ async fn start_control_plane_clients(
     };
     control_plane.start(roles).await?;
 
-    let admin = via(&pki.admin_kubeconfig()?).await?;
+    let admin = component::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
     if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
         let keeper = Keeper::new(schedule, data, &settings.node_name)
             .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
@@ -199,6 +201,7 @@ async fn start_control_plane_clients(
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
+    chores::follow_certificates(data, stop);
     start_agent(settings, data, node, &files, roles)?;
     Ok(admin)
 }
@@ -234,6 +237,7 @@ async fn worker(
     }
     let node = files.client(balancer.address())?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
+    chores::follow_certificates(data, &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
     start_agent(settings, data, node.clone(), &files, &mut roles)?;
     let ended = tokio::select! {

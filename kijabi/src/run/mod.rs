@@ -1,6 +1,7 @@
 //! Running roles: one by itself, all of one machine, or a whole cluster in this process.
 
 pub(crate) mod balancer;
+mod calls;
 mod chores;
 pub(crate) mod clients;
 pub(crate) mod component;
@@ -18,3 +19,4 @@ pub(crate) mod serving;
 pub(crate) mod stored;
 mod transport;
 pub(crate) mod up;
+pub(crate) mod vitals;

@@ -1,7 +1,7 @@
-//! The HTTPS port of a standalone scheduler or controller manager: health checks for anybody, and
+//! The HTTPS port of the scheduler or the controller manager: health checks for anybody, and
 //! metrics for those whom the API server allows `get` on `/metrics`.
-// Differs from Kubernetes: only bearer tokens are accepted, the default address is the loopback one,
-// and a default port that is taken is a warning.
+// Differs from Kubernetes: only bearer tokens are accepted, a standalone role's default address is the
+// loopback one, and a default port that is taken is a warning.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -14,6 +14,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use kijabi_common::metrics::{self, Component};
 use kijabi_common::supervisor::{self, Owner};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::tls::{self, Identity};
@@ -22,8 +23,39 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-pub(crate) const SCHEDULER_PORT: u16 = 10259;
-pub(crate) const CONTROLLER_MANAGER_PORT: u16 = 10257;
+use super::clients;
+
+/// A component's usual port.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Port {
+    pub(crate) component: Component,
+    role: &'static str,
+    number: u16,
+    /// How the names of its metrics in the default registry begin.
+    prefix: &'static str,
+}
+
+pub(crate) const SCHEDULER: Port = Port {
+    component: Component::Scheduler,
+    role: clients::SCHEDULER,
+    number: 10259,
+    prefix: "scheduler_",
+};
+pub(crate) const CONTROLLERS: Port = Port {
+    component: Component::Controllers,
+    role: clients::CONTROLLERS,
+    number: 10257,
+    prefix: "workqueue_",
+};
+
+/// What answers at a port.
+#[derive(Clone)]
+struct Server {
+    port: Port,
+    /// Without other roles in the process, all of the default registry is this component's.
+    is_alone: bool,
+    anonymous: kube::Client,
+}
 
 const CONNECTIONS_MAX: usize = 256;
 /// A connection carries one request, which may take this long with its handshake and review.
@@ -46,28 +78,48 @@ pub(crate) struct ServingFlags {
     tls_private_key_file: Option<PathBuf>,
 }
 
+/// Serves the port of a component that shares its process with other roles.
+pub(crate) async fn start_in_machine(
+    port: Port,
+    bind_address: IpAddr,
+    anonymous: kube::Client,
+    shutdown: &Shutdown,
+) -> anyhow::Result<()> {
+    let flags = ServingFlags {
+        bind_address,
+        secure_port: None,
+        tls_cert_file: None,
+        tls_private_key_file: None,
+    };
+    flags.listen(Server { port, is_alone: false, anonymous }, shutdown).await
+}
+
 impl ServingFlags {
     /// Serves in the background until `shutdown`. `anonymous` must have no credentials of its own.
     pub(crate) async fn start(
         &self,
-        default_port: u16,
+        port: Port,
         anonymous: kube::Client,
         shutdown: &Shutdown,
     ) -> anyhow::Result<()> {
-        let port = self.secure_port.unwrap_or(default_port);
+        self.listen(Server { port, is_alone: true, anonymous }, shutdown).await
+    }
+
+    async fn listen(&self, server: Server, shutdown: &Shutdown) -> anyhow::Result<()> {
+        let port = self.secure_port.unwrap_or(server.port.number);
         if port == 0 {
             return Ok(());
         }
         let tls = self.tls()?;
         match TcpListener::bind((self.bind_address, port)).await {
             Err(error) if self.secure_port.is_none() => {
-                tracing::warn!(port, %error, "health and metrics are not served; set --secure-port");
+                tracing::warn!(port, %error, "cannot serve health and metrics");
             }
             bound => {
                 let listener = bound.with_context(|| format!("cannot listen on port {port}"))?;
                 let listener = Arc::new(listener);
                 Owner::new("health-server").spawn_until("listener", shutdown, move || {
-                    accept(listener.clone(), tls.clone(), anonymous.clone())
+                    accept(listener.clone(), tls.clone(), server.clone())
                 });
             }
         }
@@ -89,14 +141,14 @@ impl ServingFlags {
     }
 }
 
-async fn accept(listener: Arc<TcpListener>, tls: TlsAcceptor, anonymous: kube::Client) {
+async fn accept(listener: Arc<TcpListener>, tls: TlsAcceptor, server: Server) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = connections.clone().acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let served = serve(stream, tls.clone(), anonymous.clone());
+        let served = serve(stream, tls.clone(), server.clone());
         tasks::detach("serving-connection", async move {
             let _ = tokio::time::timeout(CONNECTION_LIFE_MAX, served).await;
             drop(permit);
@@ -104,10 +156,10 @@ async fn accept(listener: Arc<TcpListener>, tls: TlsAcceptor, anonymous: kube::C
     }
 }
 
-async fn serve(stream: TcpStream, tls: TlsAcceptor, anonymous: kube::Client) {
+async fn serve(stream: TcpStream, tls: TlsAcceptor, answering: Server) {
     let Ok(stream) = tls.accept(stream).await else { return };
     let service = tower::service_fn(move |request: Request<_>| {
-        respond(request.into_parts().0, anonymous.clone())
+        respond(request.into_parts().0, answering.clone())
     });
     let mut server = auto::Builder::new(TokioExecutor::new()).http1_only();
     server.http1().timer(TokioTimer::new()).keep_alive(false);
@@ -116,14 +168,14 @@ async fn serve(stream: TcpStream, tls: TlsAcceptor, anonymous: kube::Client) {
 
 async fn respond(
     request: http::request::Parts,
-    anonymous: kube::Client,
+    server: Server,
 ) -> Result<Response<String>, Infallible> {
+    let token = request.headers.get(header::AUTHORIZATION);
     let answer = match request.uri.path() {
-        "/healthz" | "/livez" | "/readyz" if supervisor::failures().is_empty() => {
-            Ok("ok".to_owned())
-        }
+        "/healthz" | "/livez" | "/readyz" if server.is_healthy() => Ok("ok".to_owned()),
         "/healthz" | "/livez" | "/readyz" => Err(StatusCode::INTERNAL_SERVER_ERROR),
-        "/metrics" => metrics(request.headers.get(header::AUTHORIZATION), &anonymous).await,
+        path @ "/metrics" => server.authorize(token, path).await.map(|()| server.metrics()),
+        path @ "/metrics/slis" => server.authorize(token, path).await.map(|()| server.slis()),
         _ => Err(StatusCode::NOT_FOUND),
     };
     let mut response = Response::new(String::new());
@@ -135,26 +187,52 @@ async fn respond(
     Ok(response)
 }
 
-/// One SelfSubjectAccessReview with the caller's token both authenticates and authorizes.
-async fn metrics(
-    token: Option<&HeaderValue>,
-    anonymous: &kube::Client,
-) -> Result<String, StatusCode> {
-    let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
-        "spec": {"nonResourceAttributes": {"verb": "get", "path": "/metrics"}}});
-    let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
-        .header(header::AUTHORIZATION, token.ok_or(StatusCode::FORBIDDEN)?)
-        .header(header::CONTENT_TYPE, "application/json")
-        .body(review.to_string().into_bytes())
-        .map_err(|_| StatusCode::BAD_REQUEST)?;
-    match anonymous.request::<Value>(request).await {
-        Ok(review) if review["status"]["allowed"] == true => prometheus::TextEncoder::new()
-            .encode_to_string(&prometheus::gather())
-            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR),
-        Ok(_) => Err(StatusCode::FORBIDDEN),
-        Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
-            Err(StatusCode::UNAUTHORIZED)
+impl Server {
+    fn is_healthy(&self) -> bool {
+        let failures = supervisor::failures();
+        if self.is_alone { failures.is_empty() } else { !failures.contains_key(self.port.role) }
+    }
+
+    fn metrics(&self) -> String {
+        let is_own = |name: &str| {
+            self.is_alone
+                || name.starts_with(self.port.prefix)
+                || name.starts_with("leader_election_")
+        };
+        let mut families = self.port.component.gather();
+        families.extend(prometheus::gather().into_iter().filter(|it| is_own(it.name())));
+        format!(
+            "{}# HELP kubernetes_build_info Always 1.\n# TYPE kubernetes_build_info gauge\n\
+         kubernetes_build_info{{git_version={:?}}} 1\n",
+            metrics::text(&families),
+            kijabi_agent::KUBELET_VERSION,
+        )
+    }
+
+    fn slis(&self) -> String {
+        format!(
+            "# HELP kubernetes_healthcheck Result of a health check.\n# TYPE kubernetes_healthcheck gauge\n\
+         kubernetes_healthcheck{{name=\"roles\",type=\"healthz\"}} {}\n",
+            u8::from(self.is_healthy())
+        )
+    }
+
+    /// One SelfSubjectAccessReview with the caller's token both authenticates and authorizes.
+    async fn authorize(&self, token: Option<&HeaderValue>, path: &str) -> Result<(), StatusCode> {
+        let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        "spec": {"nonResourceAttributes": {"verb": "get", "path": path}}});
+        let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
+            .header(header::AUTHORIZATION, token.ok_or(StatusCode::FORBIDDEN)?)
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(review.to_string().into_bytes())
+            .map_err(|_| StatusCode::BAD_REQUEST)?;
+        match self.anonymous.request::<Value>(request).await {
+            Ok(review) if review["status"]["allowed"] == true => Ok(()),
+            Ok(_) => Err(StatusCode::FORBIDDEN),
+            Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
+                Err(StatusCode::UNAUTHORIZED)
+            }
+            Err(_) => Err(StatusCode::SERVICE_UNAVAILABLE),
         }
-        Err(_) => Err(StatusCode::SERVICE_UNAVAILABLE),
     }
 }

@@ -15,10 +15,13 @@ use hyper_rustls::{
     DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
+use kijabi_common::metrics::Component;
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt as _};
 use parking_lot::Mutex;
 use tower::{BoxError, ServiceBuilder};
+
+use super::calls::Call;
 
 /// Requests and watches on one connection. API servers take at least 100.
 const STREAMS_MAX: usize = 90;
@@ -34,12 +37,15 @@ const RESPONSE_MAX: Duration = Duration::from_secs(70);
 type Connector = HttpsConnector<HttpConnector>;
 type Connection = hyper_util::client::legacy::Client<Connector, Body>;
 
-/// A client for `config`. It connects directly, whatever proxy the environment names.
+/// A client for `config`. It connects directly, whatever proxy the environment names. Its requests
+/// count in the metrics of `component`.
 pub(crate) fn client(
     config: &kube::Config,
+    component: Option<Component>,
     prepare: fn(Request<Body>) -> Request<Body>,
 ) -> anyhow::Result<kube::Client> {
-    let pool = Arc::new(Pool { connector: connector(config)?, connections: Mutex::default() });
+    let pool =
+        Arc::new(Pool { component, connector: connector(config)?, connections: Mutex::default() });
     let retry = tower::retry::RetryLayer::new(RetryPolicy::server_retry());
     let service = ServiceBuilder::new()
         .map_request(prepare)
@@ -65,6 +71,7 @@ fn connector(config: &kube::Config) -> anyhow::Result<Connector> {
 }
 
 struct Pool {
+    component: Option<Component>,
     connector: Connector,
     /// Each request in progress holds a reference to its connection, which so counts them.
     connections: Mutex<Vec<Arc<Connection>>>,
@@ -76,7 +83,11 @@ impl Pool {
         request: Request<Body>,
     ) -> Result<Response<UnsyncBoxBody<bytes::Bytes, BoxError>>, BoxError> {
         let connection = self.take();
+        let call = self.component.map(|component| Call::begin(component, &request));
         let response = tokio::time::timeout(RESPONSE_MAX, connection.request(request)).await;
+        if let Some(call) = call {
+            call.end(response.as_ref().ok().and_then(|it| it.as_ref().ok()).map(Response::status));
+        }
         let response = response.map_err(|_| "the API server did not answer in time")??;
         let hold = move |error: hyper::Error| {
             let _counted_until_the_body_is_dropped = &connection;
@@ -146,7 +157,7 @@ mod tests {
         tasks::spawn_until("test", Shutdown::new(), serve(listener, accepted.clone()));
         let mut config = kube::Config::new(url.parse().unwrap());
         config.accept_invalid_certs = true;
-        let client = client(&config, |request| request).unwrap();
+        let client = client(&config, None, |request| request).unwrap();
         let mut open = Vec::new();
         for _ in 0..3 * STREAMS_MAX {
             open.push(client.send(Request::new(Body::empty())).await.unwrap());

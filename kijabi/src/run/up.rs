@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::{ApiServer, Ipv4Cidr};
+use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::{Pki, write_private};
@@ -82,6 +83,7 @@ async fn with_store(
             () = shutdown.wait() => Ok(()),
             ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
+            never = super::vitals::follow_store(member) => match never {},
             ended = member.wait() => ended.context("the store stopped"),
         },
     };
@@ -165,6 +167,7 @@ async fn start_clients(
     shutdown: &Shutdown,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
+    let address = args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let control_plane = ControlPlaneClients {
         data,
         pki,
@@ -172,7 +175,9 @@ async fn start_clients(
         identity: node_name.to_owned(),
         cluster_cidr: args.cluster_cidr.clone(),
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
-        ingress_address: args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
+        // Simulated clusters run side by side, and would contend for the ports.
+        metrics_address: (args.hollow == 0).then_some(address),
+        ingress_address: address,
         ingress_ports: args.ingress_ports,
     };
     control_plane.start(roles).await?;
@@ -182,6 +187,7 @@ async fn start_clients(
         roles.start("hollow-nodes", config, kijabi_agent::hollow::run);
     } else {
         let config = agent_config(args, data, node_name, pki).await?;
+        super::chores::follow_certificates(data, shutdown);
         super::chores::label_node(admin, node_name.to_owned(), shutdown);
         roles.start(clients::AGENT, config, kijabi_agent::run);
     }
@@ -205,7 +211,8 @@ async fn agent_config(
     node_name: &str,
     pki: &Pki,
 ) -> anyhow::Result<kijabi_agent::Config> {
-    let client = component::client(&pki.node_kubeconfig(node_name)?).await?;
+    let client =
+        component::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
     let agent = data.join(AGENT_FOLDER);
     std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
+use kijabi_common::metrics::Component;
 use kijabi_pki::{PublicKey, is_issued_by, write_private};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::config::AuthInfo;
@@ -19,6 +20,7 @@ use super::csr;
 use super::csr::Purpose;
 use super::expiry;
 use super::settings::Settings;
+use crate::run::vitals;
 
 /// What a node says whose certificate the API servers do not accept.
 pub(crate) const REFUSED: &str = "the cluster refuses this node's certificate, as after a rotation of \
@@ -140,7 +142,8 @@ impl NodeIdentity {
             client_key: Some(pair),
             ..AuthInfo::default()
         };
-        crate::run::component::connect(super::api_config(server, Some(&self.ca_pem()?), auth)?)
+        let config = super::api_config(server, Some(&self.ca_pem()?), auth)?;
+        crate::run::component::connect(config, Some(Component::Kubelet))
     }
 
     /// Asks for the certificates that are missing or near their end, through the API at `server`.
@@ -179,15 +182,16 @@ impl NodeIdentity {
         let now = clock::wall_ms() / 1_000;
         let is_due = |name| expiry::is_due(&self.path(name), now) || !self.is_of_current_ca(name);
         if all || is_due("client.pem") {
-            let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await?;
-            self.put_client(&signed, &ca_pem)?;
+            let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await;
+            self.put_client(&signed.inspect_err(|_| vitals::client_renewal_failed())?, &ca_pem)?;
         }
         let serving = self.path("serving.crt");
         let fits = self.can_serve() && expiry::has_address(&serving, address);
         if all || !fits || is_due("serving.crt") {
             let client = self.client(server)?;
             announce(&client, settings).await?;
-            let signed = csr::sign(&client, node, Purpose::Serving(address)).await?;
+            let signed = csr::sign(&client, node, Purpose::Serving(address)).await;
+            let signed = signed.inspect_err(|_| vitals::server_renewal_failed())?;
             self.put_serving(&signed.cert_pem, &signed.key_pem, &ca_pem)?;
         }
         Ok(())

@@ -77,7 +77,7 @@ pub(crate) async fn client(data: &Path) -> anyhow::Result<Client> {
     match Settings::load(data)?.and_then(|settings| settings.control_plane) {
         Some(plane) => client_via(data, ([127, 0, 0, 1], plane.bind_port).into()).await,
         None => {
-            let client = component::client_of_file(&data.join(up::ADMIN_KUBECONFIG)).await;
+            let client = component::client_of_file(&data.join(up::ADMIN_KUBECONFIG), None).await;
             client.context("run this on a control plane machine")
         }
     }

@@ -5,6 +5,6 @@ pub mod limits;
 
 pub use kijabi_common::{backoff, clock, config_text, duration, rng};
 #[cfg(feature = "runtime")]
-pub use kijabi_common::{panics, supervisor, tasks};
+pub use kijabi_common::{metrics, panics, supervisor, tasks};
 #[cfg(feature = "runtime")]
 pub use kijabi_net::{conversation as net, gather};

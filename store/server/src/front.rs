@@ -18,12 +18,12 @@ use tokio::net::{TcpStream, UnixStream};
 use tonic::body::Body;
 
 use crate::config::{KeepAlive, SocketOptions, TlsFiles, TlsLimits, suites};
-use crate::metrics::process::ProcessMetrics;
 use crate::ports::hosts;
 pub use crate::serve::page;
 use crate::serve::{
     self, Bound, ClientTls, ListenError, Protocols, Role, ServerTls, Service, Side, TlsError,
 };
+use kijabi_base::metrics::process::ProcessMetrics;
 
 /// Why a server cannot listen, or a client cannot connect.
 #[derive(Debug, thiserror::Error)]

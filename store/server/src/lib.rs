@@ -45,4 +45,4 @@ mod watch;
 
 pub use config::Config;
 pub use fatal::MemberError;
-pub use member::{Member, StartError};
+pub use member::{Member, StartError, Vitals};

@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::rng;
 use kijabi_common::tasks::{self, Shutdown};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -180,6 +181,7 @@ impl Server {
         loop {
             // An error is about an earlier answer, whose receiver has gone.
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+            let began = clock::now();
             let request = match Request::read(&buffer[..length]) {
                 Ok(request) => request,
                 Err(refused) => {
@@ -190,18 +192,18 @@ impl Server {
                 }
             };
             if let Some(answer) = self.at_once(&request) {
-                send(&socket, client, &request, &answer).await;
+                send(&socket, client, &request, &answer, began).await;
                 continue;
             }
             let Some(place) = self.waiting.try_acquire(client.ip()) else {
-                send(&socket, client, &request, &failure()).await;
+                send(&socket, client, &request, &failure(), began).await;
                 continue;
             };
             let (server, socket) = (self.clone(), socket.clone());
             tasks::spawn_isolated("name", shutdown.clone(), async move {
                 let _place = place;
                 if let Some(answer) = server.later(&request, false).await {
-                    send(&socket, client, &request, &answer).await;
+                    send(&socket, client, &request, &answer, began).await;
                 }
             });
         }
@@ -235,6 +237,7 @@ impl Server {
                 stream.read_exact(&mut bytes).await.map(|_| bytes)
             };
             let bytes = timeout(IDLE_MAX, read_one).await??;
+            let began = clock::now();
             let answer = match Request::read(&bytes) {
                 Err(refused) => refused,
                 Ok(request) => {
@@ -242,6 +245,7 @@ impl Server {
                         None => self.later(&request, true).await,
                         answer => answer,
                     };
+                    let answer = answer.inspect(|answer| count("tcp", &request, answer, began));
                     answer.and_then(|answer| request.reply(&answer, TCP_BYTES))
                 }
             };
@@ -310,7 +314,19 @@ fn failure() -> Message {
     response(ResponseCode::ServFail)
 }
 
-async fn send(socket: &UdpSocket, client: SocketAddr, request: &Request, answer: &Message) {
+fn count(protocol: &str, request: &Request, answer: &Message, began: Instant) {
+    let (kind, code) = (request.query.query_type, answer.response_code);
+    crate::metrics::answered(protocol, kind, code, began.elapsed());
+}
+
+async fn send(
+    socket: &UdpSocket,
+    client: SocketAddr,
+    request: &Request,
+    answer: &Message,
+    began: Instant,
+) {
+    count("udp", request, answer, began);
     if let Some(bytes) = request.reply(answer, request.limit()) {
         // The client asks again.
         let _ = socket.send_to(&bytes, client).await;

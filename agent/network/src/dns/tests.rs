@@ -24,7 +24,7 @@ async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
                 resolved(&request.query.name, 60)
             };
             answer.metadata.truncation = name.starts_with("large.");
-            send(&socket, client, &request, &answer).await;
+            send(&socket, client, &request, &answer, kijabi_common::clock::now()).await;
         }
     });
     (address, count)

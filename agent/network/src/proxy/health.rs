@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use jiff::Timestamp;
 use kijabi_client::Key;
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::metrics::{self, Component};
 use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -63,11 +64,7 @@ impl Health {
                 body["nodeEligible"] = (!self.is_draining).into();
                 json_response(self.is_healthy() && !self.is_draining, &body)
             }
-            _ => {
-                let mut response = Response::new(Full::from("404 page not found\n"));
-                *response.status_mut() = StatusCode::NOT_FOUND;
-                response
-            }
+            _ => not_found(),
         }
     }
 }
@@ -103,6 +100,18 @@ impl Servers {
                 tasks::spawn_until("proxy-health", self.shutdown.clone(), serving);
             }
             Err(error) => tracing::warn!(%error, port, "cannot serve the proxy's health"),
+        }
+    }
+
+    /// Serves the metrics of the proxy and the DNS server, if the port is free.
+    pub(super) async fn serve_metrics(&self, address: SocketAddr) {
+        match TcpListener::bind(address).await {
+            Ok(listener) => {
+                let (connections, stop) = (self.connections.clone(), self.shutdown.clone());
+                let serving = serve(listener, answer_metrics, connections, stop.clone());
+                tasks::spawn_until("proxy-metrics", stop, serving);
+            }
+            Err(error) => tracing::warn!(%error, %address, "cannot serve the proxy's metrics"),
         }
     }
 
@@ -175,6 +184,21 @@ fn answer((service, local): &Asked, is_healthy: bool) -> Response<Full<Bytes>> {
     });
     let mut response = json_response(*local > 0 && is_healthy, &body);
     response.headers_mut().insert("x-load-balancing-endpoint-weight", (*local).into());
+    response
+}
+
+fn answer_metrics(path: &str) -> Response<Full<Bytes>> {
+    if path != "/metrics" {
+        return not_found();
+    }
+    let response = Response::builder().header(header::CONTENT_TYPE, prometheus::TEXT_FORMAT);
+    let text = metrics::text(&Component::Proxy.gather());
+    response.body(Full::from(text)).expect("the header is well-formed")
+}
+
+fn not_found() -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from("404 page not found\n"));
+    *response.status_mut() = StatusCode::NOT_FOUND;
     response
 }
 

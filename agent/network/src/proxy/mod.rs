@@ -39,7 +39,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ use crate::nft::nft;
 use crate::nodes::SeenNode;
 use crate::ruleset::Written;
 use crate::services::{Changes, Directory};
-use crate::{Error, Monitor, Names, ReservedPorts};
+use crate::{Error, Monitor, Names, ReservedPorts, metrics};
 
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -87,6 +87,8 @@ pub struct Proxy {
     pub dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
     /// The port of `/healthz` and `/livez`.
     pub health_port: Option<u16>,
+    /// Where `/metrics` is served.
+    pub metrics_address: Option<SocketAddr>,
     /// The ports that no Service gets on node addresses.
     pub reserved: ReservedPorts,
     /// Tells when rules change, and is told when they cannot be written.
@@ -155,6 +157,9 @@ impl Proxy {
         if let Some(port) = self.health_port {
             servers.serve_health(port).await;
         }
+        if let Some(address) = self.metrics_address {
+            servers.serve_metrics(address).await;
+        }
         let (mut ready, mut retries) = (Some(ready), RETRY.retries());
         loop {
             let began = clock::now();
@@ -195,6 +200,8 @@ impl Proxy {
         }
         servers.health.lock().is_draining = is_draining;
         servers.health.lock().sync_started();
+        let began = clock::now();
+        let triggers = changes.take_triggers();
         let change = self.plan(changes.take(), state);
         for (service, why) in state.budget.untold.drain(..) {
             self.events.note(&*service, EventType::Warning, "TooManyRules", "Forward", why);
@@ -204,6 +211,10 @@ impl Proxy {
         }
         let health = change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
         let written = state.write(change).await;
+        metrics::synced(began.elapsed(), written.is_ok());
+        if written.is_ok() {
+            triggers.into_values().for_each(metrics::programmed);
+        }
         self.monitor.report("load the rules of Services", &written);
         self.control.is_synced.send_if_modified(|is_synced| {
             std::mem::replace(is_synced, written.is_ok()) != written.is_ok()

@@ -90,11 +90,9 @@ async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
     for pod in limited {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Some(message) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk)) {
-            any |= end(
-                node,
-                pod,
-                Order { reason: "Evicted", message, is_disruption: false, grace: GRACE },
-            );
+            let signal = plan::limit_signal(&message);
+            let order = Order { reason: "Evicted", message, is_disruption: false, grace: GRACE };
+            any |= end(node, pod, signal, order);
         }
     }
     any
@@ -155,13 +153,21 @@ async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
         (threshold as i64, for_pods.min(memory_left().unwrap_or_default() as i64))
     });
     let message = plan::message(&first, starved, left);
-    end(node, &first.pod, Order { reason: "Evicted", message, is_disruption: true, grace: GRACE });
+    let signal = match starved {
+        Starved::Memory if allocatable_memory_left(node) < 0 => "allocatableMemory.available",
+        Starved::Memory => "memory.available",
+        Starved::Disk => "nodefs.available",
+        Starved::Processes => "pid.available",
+    };
+    let order = Order { reason: "Evicted", message, is_disruption: true, grace: GRACE };
+    end(node, &first.pod, signal, order);
 }
 
-fn end(node: Watched<'_>, pod: &Pod, order: Order) -> bool {
+fn end(node: Watched<'_>, pod: &Pod, signal: &str, order: Order) -> bool {
     let message = order.message.clone();
     let is_new = node.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     if is_new {
+        crate::metrics::evicted(signal);
         node.events.pod(pod, EventType::Warning, "Evicted", message);
     }
     is_new

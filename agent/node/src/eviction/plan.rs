@@ -147,6 +147,15 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
     })
 }
 
+/// The kubelet's name for the limit that a message of [`over_limit`] speaks of.
+pub(crate) fn limit_signal(message: &str) -> &'static str {
+    match message.split(' ').next() {
+        Some("Usage") => "emptydirfs.limit",
+        Some("Pod") => "ephemeralpodfs.limit",
+        _ => "ephemeralcontainerfs.limit",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_common::backoff::Backoff;
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::panics;
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{Notify, oneshot, watch};
@@ -62,6 +63,7 @@ pub(crate) async fn run_gated(
         changes_seen: false,
         seen: Arc::default(),
         seen_generation: None,
+        listed_at: None,
         workers: BTreeMap::new(),
         rejections: BTreeMap::new(),
         removals: BTreeMap::new(),
@@ -73,7 +75,7 @@ pub(crate) async fn run_gated(
         shared,
     };
 
-    let mut relist = kijabi_common::clock::every(RELIST_EVERY);
+    let mut relist = clock::every(RELIST_EVERY);
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
@@ -97,6 +99,7 @@ struct Dispatch {
     /// What the runtime had at the last look.
     seen: Arc<BTreeMap<String, PodRecord>>,
     seen_generation: Option<u64>,
+    listed_at: Option<Instant>,
     /// Whether the API's full list has come.
     changes_seen: bool,
     relists: u32,
@@ -340,6 +343,7 @@ impl Dispatch {
     fn refusal(&self, pod: &Pod) -> Option<Refusal> {
         let others: Vec<_> = self.active("").collect();
         admit::unfit(pod, &self.shared.host)
+            .or_else(|| self.shared.volumes.as_ref().and_then(|_| admit::missing_features(pod)))
             .or_else(|| admit::refusal(pod, self.used(""), self.capacity()))
             .or_else(|| {
                 // A simulated node has no disk.
@@ -364,7 +368,12 @@ impl Dispatch {
         if generation.is_some() && generation == self.seen_generation {
             return Ok(());
         }
+        let began = clock::now();
         let listed = self.shared.runtime.list().await?;
+        crate::metrics::relisted(
+            began.elapsed(),
+            self.listed_at.replace(began).map(|at| began - at),
+        );
         for (uid, handle) in &self.workers {
             if self.seen.get(uid) != listed.get(uid) {
                 handle.poke.notify_one();

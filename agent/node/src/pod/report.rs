@@ -100,6 +100,11 @@ impl Worker {
         if let Some(same) = self.latest.as_ref().filter(|latest| ***latest == status) {
             return same.clone();
         }
+        let before =
+            self.latest.as_deref().or(pod.status.as_ref()).and_then(|it| it.phase.as_deref());
+        if before == Some("Pending") && status.phase.as_deref() == Some("Running") {
+            crate::metrics::pod_started(self.first_seen.elapsed());
+        }
         // A clone's lists have no spare capacity.
         let status = self.latest.insert(Arc::new(status.clone())).clone();
         self.shared.known.note(&self.uid, Arc::new(with_status(pod, Some(&status)).into_owned()));

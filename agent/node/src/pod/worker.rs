@@ -94,6 +94,7 @@ pub(super) struct Worker {
     pub(super) probes: Probes,
     /// What an earlier agent had found out has been taken over.
     pub(super) adopted: bool,
+    pub(super) first_seen: Instant,
     held: BTreeSet<String>,
     /// The configMaps and secrets that the pod mounts, once its volumes are set up.
     mounted: Option<Mounted>,
@@ -126,6 +127,7 @@ impl Worker {
             pending_resize: None,
             probes: Probes::default(),
             adopted: false,
+            first_seen: kijabi_common::clock::now(),
             held: BTreeSet::new(),
             mounted: None,
             stale: false,
@@ -137,6 +139,7 @@ impl Worker {
     /// Keeps the pod as it should be until it is gone.
     pub(super) async fn run(mut self) {
         self.shared.orders.register(&self.uid, &self.poke);
+        let mut cause = "create";
         loop {
             let update = self.updates.borrow_and_update().clone();
             if update.stops() {
@@ -149,8 +152,10 @@ impl Worker {
             self.pending_resize.clone_from(&update.pending_resize);
             // No API object carries the status of a static pod.
             let pod = if crate::pod_state::is_static(&shown) { &shown } else { &update.pod };
+            let began = kijabi_common::clock::now();
             // Boxed, so that an idle worker holds no room for it.
             let mut wait = Box::pin(self.sync(pod)).await;
+            crate::metrics::pod_synced(std::mem::replace(&mut cause, "sync"), began.elapsed());
             if self.resize.error.is_some() {
                 wait = wait.min(RESIZE_RETRY);
             }
@@ -159,6 +164,7 @@ impl Worker {
                     if changed.is_err() {
                         return;
                     }
+                    cause = "update";
                     self.stale |= asks_for_other_files(&update.pod, &self.updates.borrow().pod);
                 }
                 () = objects_changed(&mut self.mounted) => self.stale = true,

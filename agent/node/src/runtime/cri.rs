@@ -63,8 +63,12 @@ impl Cri {
     /// The snapshotter that holds the images, if the runtime is containerd.
     pub(crate) async fn snapshotter(&self) -> Result<Option<String>> {
         let mut client = self.images.clone();
-        let answer =
-            call(RUNTIME_CALL_MAX, client.image_fs_info(v1::ImageFsInfoRequest {})).await?;
+        let answer = call(
+            "image_fs_info",
+            RUNTIME_CALL_MAX,
+            client.image_fs_info(v1::ImageFsInfoRequest {}),
+        )
+        .await?;
         let mut places = answer.image_filesystems.into_iter().filter_map(|it| it.fs_id);
         let name =
             |path: &str| Some(path.rsplit_once("/io.containerd.snapshotter.v1.")?.1.to_owned());
@@ -74,14 +78,16 @@ impl Cri {
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
         let mut client = self.runtime.clone();
-        let answer = call(RUNTIME_CALL_MAX, client.pod_sandbox_status(request)).await?;
+        let answer =
+            call("podsandbox_status", RUNTIME_CALL_MAX, client.pod_sandbox_status(request)).await?;
         Ok(answer.status.unwrap_or_default())
     }
 
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus> {
         let request = v1::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let mut client = self.runtime.clone();
-        let answer = call(RUNTIME_CALL_MAX, client.container_status(request)).await?;
+        let answer =
+            call("container_status", RUNTIME_CALL_MAX, client.container_status(request)).await?;
         Ok(answer.status.unwrap_or_default())
     }
 
@@ -89,25 +95,31 @@ impl Cri {
         let filter = v1::PodSandboxFilter { label_selector: labels, ..Default::default() };
         let request = v1::ListPodSandboxRequest { filter: Some(filter) };
         let mut client = self.runtime.clone();
-        Ok(call(RUNTIME_CALL_MAX, client.list_pod_sandbox(request)).await?.items)
+        Ok(call("list_podsandbox", RUNTIME_CALL_MAX, client.list_pod_sandbox(request)).await?.items)
     }
 
     async fn containers(&self, labels: Labels) -> Result<Vec<v1::Container>> {
         let filter = v1::ContainerFilter { label_selector: labels, ..Default::default() };
         let request = v1::ListContainersRequest { filter: Some(filter) };
         let mut client = self.runtime.clone();
-        Ok(call(RUNTIME_CALL_MAX, client.list_containers(request)).await?.containers)
+        Ok(call("list_containers", RUNTIME_CALL_MAX, client.list_containers(request))
+            .await?
+            .containers)
     }
 }
 
 type Labels = std::collections::HashMap<String, String>;
 
-/// Waits for an answer, but not longer than `patience`.
+/// Waits for an answer, but not longer than `patience`. `operation` is the kubelet's name for the call.
 async fn call<T>(
+    operation: &'static str,
     patience: Duration,
     answer: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T> {
-    match tokio::time::timeout(patience, answer).await {
+    let began = kijabi_common::clock::now();
+    let answer = tokio::time::timeout(patience, answer).await;
+    crate::metrics::runtime_called(operation, began.elapsed(), !matches!(answer, Ok(Ok(_))));
+    match answer {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(RuntimeError::Refused {
             code: go_code(status.code()),
@@ -160,14 +172,14 @@ impl Runtime for Cri {
     async fn version(&self) -> Result<Version> {
         let request = v1::VersionRequest { version: "v1".to_owned() };
         let mut client = self.runtime.clone();
-        let answer = call(Duration::from_secs(10), client.version(request)).await?;
+        let answer = call("version", Duration::from_secs(10), client.version(request)).await?;
         Ok(Version { name: answer.runtime_name, version: answer.runtime_version })
     }
 
     async fn health(&self) -> Result<Health> {
         let mut client = self.runtime.clone();
         let request = v1::StatusRequest { verbose: true };
-        let answer = call(Duration::from_secs(10), client.status(request)).await?;
+        let answer = call("status", Duration::from_secs(10), client.status(request)).await?;
         let mut health = convert::health(&answer.status.unwrap_or_default());
         if answer.info.get("config").is_some_and(|config| uses_systemd_cgroups(config)) {
             let text = "the systemd cgroup driver is not supported: set SystemdCgroup = false";
@@ -178,7 +190,7 @@ impl Runtime for Cri {
 
     async fn features(&self) -> Result<Features> {
         let mut client = self.runtime.clone();
-        call(RUNTIME_CALL_MAX, client.status(v1::StatusRequest { verbose: false }))
+        call("status", RUNTIME_CALL_MAX, client.status(v1::StatusRequest { verbose: false }))
             .await
             .map(convert::features)
     }
@@ -218,19 +230,29 @@ impl Runtime for Cri {
             runtime_handler: spec.handler.clone(),
         };
         let mut client = self.runtime.clone();
-        Ok(call(RUNTIME_CALL_MAX, client.run_pod_sandbox(request)).await?.pod_sandbox_id)
+        Ok(call("run_podsandbox", RUNTIME_CALL_MAX, client.run_pod_sandbox(request))
+            .await?
+            .pod_sandbox_id)
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        done(call(RUNTIME_CALL_MAX, client.stop_pod_sandbox(request)).await.map(drop))
+        done(
+            call("stop_podsandbox", RUNTIME_CALL_MAX, client.stop_pod_sandbox(request))
+                .await
+                .map(drop),
+        )
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        done(call(RUNTIME_CALL_MAX, client.remove_pod_sandbox(request)).await.map(drop))
+        done(
+            call("remove_podsandbox", RUNTIME_CALL_MAX, client.remove_pod_sandbox(request))
+                .await
+                .map(drop),
+        )
     }
 
     async fn create_container(
@@ -245,13 +267,15 @@ impl Runtime for Cri {
             sandbox_config: Some(convert::sandbox_config(sandbox_spec)),
         };
         let mut client = self.runtime.clone();
-        Ok(call(RUNTIME_CALL_MAX, client.create_container(request)).await?.container_id)
+        Ok(call("create_container", RUNTIME_CALL_MAX, client.create_container(request))
+            .await?
+            .container_id)
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
         let request = v1::StartContainerRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        call(RUNTIME_CALL_MAX, client.start_container(request)).await.map(drop)
+        call("start_container", RUNTIME_CALL_MAX, client.start_container(request)).await.map(drop)
     }
 
     async fn update_container(&self, id: &str, resources: &Resources) -> Result<()> {
@@ -261,7 +285,9 @@ impl Runtime for Cri {
             ..Default::default()
         };
         let mut client = self.runtime.clone();
-        call(RUNTIME_CALL_MAX, client.update_container_resources(request)).await.map(drop)
+        call("update_container", RUNTIME_CALL_MAX, client.update_container_resources(request))
+            .await
+            .map(drop)
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
@@ -270,13 +296,21 @@ impl Runtime for Cri {
             timeout: grace.as_secs() as i64,
         };
         let mut client = self.runtime.clone();
-        done(call(grace + RUNTIME_CALL_MAX, client.stop_container(request)).await.map(drop))
+        done(
+            call("stop_container", grace + RUNTIME_CALL_MAX, client.stop_container(request))
+                .await
+                .map(drop),
+        )
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
         let request = v1::RemoveContainerRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        done(call(RUNTIME_CALL_MAX, client.remove_container(request)).await.map(drop))
+        done(
+            call("remove_container", RUNTIME_CALL_MAX, client.remove_container(request))
+                .await
+                .map(drop),
+        )
     }
 
     async fn exec(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput> {
@@ -286,7 +320,8 @@ impl Runtime for Cri {
             timeout: timeout.as_secs().max(1) as i64,
         };
         let mut client = self.runtime.clone();
-        let answer = call(timeout + Duration::from_secs(10), client.exec_sync(request)).await?;
+        let answer =
+            call("exec_sync", timeout + Duration::from_secs(10), client.exec_sync(request)).await?;
         Ok(ExecOutput { code: answer.exit_code, stdout: answer.stdout, stderr: answer.stderr })
     }
 
@@ -302,7 +337,7 @@ impl Runtime for Cri {
                     stdout: streams.stdout,
                     stderr: streams.stderr,
                 };
-                call(RUNTIME_CALL_MAX, client.exec(request)).await?.url
+                call("exec", RUNTIME_CALL_MAX, client.exec(request)).await?.url
             }
             stream::Request::Attach { container, streams } => {
                 let request = v1::AttachRequest {
@@ -312,11 +347,11 @@ impl Runtime for Cri {
                     stdout: streams.stdout,
                     stderr: streams.stderr,
                 };
-                call(RUNTIME_CALL_MAX, client.attach(request)).await?.url
+                call("attach", RUNTIME_CALL_MAX, client.attach(request)).await?.url
             }
             stream::Request::PortForward { sandbox, ports } => {
                 let request = v1::PortForwardRequest { pod_sandbox_id: sandbox, port: ports };
-                call(RUNTIME_CALL_MAX, client.port_forward(request)).await?.url
+                call("port_forward", RUNTIME_CALL_MAX, client.port_forward(request)).await?.url
             }
         };
         Ok(url)
@@ -325,21 +360,23 @@ impl Runtime for Cri {
     async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        call(RUNTIME_CALL_MAX, client.reopen_container_log(request)).await.map(drop)
+        call("reopen_container_log", RUNTIME_CALL_MAX, client.reopen_container_log(request))
+            .await
+            .map(drop)
     }
 
     async fn image(&self, name: &str) -> Result<Option<Image>> {
         let request =
             v1::ImageStatusRequest { image: Some(convert::image_spec(name)), verbose: false };
         let mut client = self.images.clone();
-        let answer = call(RUNTIME_CALL_MAX, client.image_status(request)).await?;
+        let answer = call("image_status", RUNTIME_CALL_MAX, client.image_status(request)).await?;
         Ok(answer.image.map(convert::image))
     }
 
     async fn images(&self) -> Result<Vec<Image>> {
         let mut client = self.images.clone();
         let request = v1::ListImagesRequest { filter: None };
-        let answer = call(RUNTIME_CALL_MAX, client.list_images(request)).await?;
+        let answer = call("list_images", RUNTIME_CALL_MAX, client.list_images(request)).await?;
         Ok(answer.images.into_iter().map(convert::image).collect())
     }
 
@@ -351,7 +388,7 @@ impl Runtime for Cri {
         };
         let mut client = self.images.clone();
         tokio::select! {
-            answer = call(Duration::MAX, client.pull_image(request)) => {
+            answer = call("pull_image", Duration::MAX, client.pull_image(request)) => {
                 let image = answer?.image_ref;
                 super::durable::sync_soon(&self.socket);
                 Ok(image)
@@ -363,13 +400,15 @@ impl Runtime for Cri {
     async fn remove_image(&self, id: &str) -> Result<()> {
         let mut client = self.images.clone();
         let request = v1::RemoveImageRequest { image: Some(convert::image_spec(id)) };
-        done(call(RUNTIME_CALL_MAX, client.remove_image(request)).await.map(drop))
+        done(call("remove_image", RUNTIME_CALL_MAX, client.remove_image(request)).await.map(drop))
     }
 
     async fn written(&self) -> Result<BTreeMap<String, DiskUse>> {
         let mut client = self.runtime.clone();
         let request = v1::ListContainerStatsRequest { filter: None };
-        let answer = call(RUNTIME_CALL_MAX, client.list_container_stats(request)).await?;
+        let answer =
+            call("list_container_stats", RUNTIME_CALL_MAX, client.list_container_stats(request))
+                .await?;
         Ok(answer.stats.into_iter().filter_map(convert::written).collect())
     }
 }

@@ -22,7 +22,8 @@ pub(super) async fn answer(shared: &Shared, path: &str, query: &str) -> Response
     let (kind, document) = match path.trim_end_matches('/') {
         "/metrics/resource" => (PROMETHEUS, stats::resource(&sample)),
         "/metrics/cadvisor" => {
-            (PROMETHEUS, stats::cadvisor(&sample, shared.host.machine.cpus as i64))
+            let transfers = shared.stats.transfers(sample.clone()).await;
+            (PROMETHEUS, stats::cadvisor(&sample, &transfers, shared.host.machine.cpus as i64))
         }
         _ => {
             let is_short = query.split('&').any(|it| it == "only_cpu_and_memory=true");

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use http::{HeaderValue, Response, StatusCode, header};
 use kijabi_client::Key;
+use kijabi_common::metrics::{self, Component};
 use kube::ResourceExt as _;
 use rustix::fs::StatVfs;
 use serde_json::json;
@@ -16,6 +17,9 @@ use crate::pod::Shared;
 use crate::quantity::binary;
 use crate::runtime::RunState;
 use crate::volume::Volumes;
+
+/// How the names of the metrics of roles, tasks and caches begin.
+const OF_PROCESS: [&str; 3] = ["kijabi_role_", "kijabi_task_", "kijabi_client_"];
 
 fn document(content_type: HeaderValue, body: String) -> Response<Body> {
     let mut response = text(StatusCode::OK, body);
@@ -100,13 +104,26 @@ pub(super) async fn metrics(shared: &Shared) -> Response<Body> {
         &[(format!("git_version={KUBELET_VERSION:?}"), 1)],
     );
     if let Some(volumes) = &shared.volumes {
-        volume_stats(&mut out, volumes);
+        volume_stats(&mut out, volumes).await;
     }
+    let mut families = Component::Kubelet.gather();
+    // A worker has no API server that would show these.
+    let is_of_process = |name: &str| OF_PROCESS.iter().any(|prefix| name.starts_with(prefix));
+    families.extend(prometheus::gather().into_iter().filter(|it| is_of_process(it.name())));
+    out.push_str(&metrics::text(&families));
     document(PROMETHEUS, out)
 }
 
-fn volume_stats(out: &mut String, volumes: &Volumes) {
-    let usage = volumes.claim_usage();
+async fn volume_stats(out: &mut String, volumes: &Volumes) {
+    let mut counts = Vec::new();
+    for (plugin, (wanted, set_up)) in volumes.counts() {
+        for (state, count) in [("desired", wanted), ("actual", set_up)] {
+            counts
+                .push((format!("plugin_name={plugin:?},state=\"{state}_state_of_world\""), count));
+        }
+    }
+    family(out, "volume_manager_total_volumes", "Volumes of pods by state", &counts);
+    let usage = volumes.claim_usage().await;
     let mut gauge = |name: &str, help: &str, value: fn(&StatVfs) -> u64| {
         let samples = usage.iter().map(|(Key { namespace, name }, disk)| {
             (format!("namespace={namespace:?},persistentvolumeclaim={name:?}"), value(disk))
@@ -119,6 +136,14 @@ fn volume_stats(out: &mut String, volumes: &Volumes) {
     gauge("inodes", "Inodes of the volume", |it| it.f_files);
     gauge("inodes_free", "Free inodes", |it| it.f_ffree);
     gauge("inodes_used", "Used inodes", |it| it.f_files.saturating_sub(it.f_ffree));
+}
+
+/// `/metrics/slis`. The node server has one health check, and this answer shows that it holds.
+pub(super) fn slis() -> Response<Body> {
+    let mut out = String::new();
+    let ping = [("name=\"ping\",type=\"healthz\"".to_owned(), 1)];
+    family(&mut out, "kubernetes_healthcheck", "Result of a health check", &ping);
+    document(PROMETHEUS, out)
 }
 
 pub(super) fn probes(shared: &Shared) -> Response<Body> {

@@ -196,6 +196,7 @@ async fn answer(
         (&Method::GET, ["pods"]) => introspection::pods(shared),
         (&Method::GET, ["configz"]) => introspection::configuration(shared),
         (&Method::GET, ["metrics"]) => introspection::metrics(shared).await,
+        (&Method::GET, ["metrics", "slis"]) => introspection::slis(),
         (&Method::GET, ["metrics", "probes"]) => introspection::probes(shared),
         (&Method::GET, ["containerLogs", namespace, pod, container]) => {
             let query = request.uri().query().unwrap_or_default();

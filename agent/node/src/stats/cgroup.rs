@@ -6,6 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
+use super::block_io;
+
 /// Where the kernel shows its cgroups.
 const ROOT: &str = "/sys/fs/cgroup";
 /// Nanoseconds of one tick in `cpuacct.stat`.
@@ -75,6 +77,18 @@ impl Groups {
     pub fn usage(&self, group: &str) -> Option<Usage> {
         let group = group.trim_start_matches('/');
         if self.unified { self.usage_v2(group) } else { self.usage_v1(group) }
+    }
+
+    /// What a group has read and written, by device.
+    pub(super) fn block_io(&self, group: &str) -> block_io::ByDevice {
+        let root = if self.unified { self.root.clone() } else { self.root.join("blkio") };
+        let directory = root.join(group.trim_start_matches('/'));
+        let read = |file: &str| std::fs::read_to_string(directory.join(file)).unwrap_or_default();
+        if self.unified {
+            return block_io::from_v2(&read("io.stat"));
+        }
+        let read = |name: &str| read(&format!("blkio.throttle.{name}_recursive"));
+        block_io::from_v1(&read("io_serviced"), &read("io_service_bytes"))
     }
 
     /// A process of a group.

@@ -4,6 +4,7 @@
 //! which form. Nothing is counted while nobody asks: a sample is taken for a request, unless there is a
 //! fresh one, and rates are those since the sample before.
 
+mod block_io;
 pub mod cgroup;
 pub mod disk;
 mod host;
@@ -89,6 +90,9 @@ pub(crate) struct Sample {
 /// What pods have written to the disk, by uid.
 pub(crate) type Disks = BTreeMap<String, PodDisk>;
 
+/// Transfers of block devices, by cgroup and then by device file.
+pub(crate) type Transfers = BTreeMap<String, Vec<(String, block_io::Transfers)>>;
+
 /// The node whose pods are measured.
 #[derive(Clone, Copy)]
 pub(crate) struct Measured<'a> {
@@ -132,6 +136,24 @@ impl Stats {
     /// The working set of a cgroup now, in bytes; 0 if there is no such group.
     pub(crate) fn working_set(&self, group: &str) -> u64 {
         self.groups.usage(group).map_or(0, |usage| usage.working_set_bytes)
+    }
+
+    /// What the cgroups of a sample have transferred, by cgroup and then by device file.
+    pub(crate) async fn transfers(&self, sample: Arc<Sample>) -> Transfers {
+        let groups = self.groups.clone();
+        let read = kijabi_common::tasks::blocking(move || {
+            let of_pod = |pod: &PodSample| {
+                let containers = pod.containers.iter().map(|it| it.group.clone());
+                containers.chain([pod.group.clone()]).collect::<Vec<_>>()
+            };
+            let named = |(number, it): (String, _)| Some((block_io::device_path(&number)?, it));
+            let read = |group: String| {
+                let devices = groups.block_io(&group).into_iter().filter_map(named).collect();
+                (group, devices)
+            };
+            sample.pods.iter().flat_map(of_pod).chain(["/".to_owned()]).map(read).collect()
+        });
+        read.await.unwrap_or_default()
     }
 
     /// What pods have written to the disk, at most a minute ago.

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use super::{ContainerSample, Counted, PodSample, Sample};
+use super::{ContainerSample, Counted, PodSample, Sample, Transfers};
 
 /// A series: its name, its type, what it means, and its value in one sample.
 type Series = (&'static str, &'static str, &'static str, fn(&Counted) -> f64);
@@ -130,23 +130,33 @@ pub(crate) fn resource(sample: &Sample) -> String {
 }
 
 /// The document at `/metrics/cadvisor`.
-pub(crate) fn cadvisor(sample: &Sample, cpus: i64) -> String {
+pub(crate) fn cadvisor(sample: &Sample, transfers: &Transfers, cpus: i64) -> String {
     let (mut text, at) = (Text(String::new()), sample.at.as_millisecond());
+    let mut groups = vec![(labels("", "", "", "/", None), &sample.node)];
+    groups.extend(
+        sample.pods.iter().map(|it| (labels("", "", "", &it.group, Some(it)), &it.counted)),
+    );
+    for (pod, it) in containers(sample) {
+        groups.push((labels(&it.name, &it.image, &it.id, &it.group, Some(pod)), &it.counted));
+    }
     for (name, kind, help, value) in CADVISOR {
         text.head(name, kind, help);
-        let mut line = |labels: [(&str, &str); 6], counted: &Counted| {
-            let per_cpu = *name == "container_cpu_usage_seconds_total";
-            let labels: Vec<_> =
-                per_cpu.then_some(("cpu", "total")).into_iter().chain(labels).collect();
+        let per_cpu = (*name == "container_cpu_usage_seconds_total").then_some(("cpu", "total"));
+        for (labels, counted) in &groups {
+            let labels: Vec<_> = per_cpu.into_iter().chain(*labels).collect();
             text.line(name, &labels, value(counted), at);
-        };
-        line(labels("", "", "", "/", None), &sample.node);
-        for pod in &sample.pods {
-            line(labels("", "", "", &pod.group, Some(pod)), &pod.counted);
         }
-        for (pod, it) in containers(sample) {
-            let name = if it.name.is_empty() { "POD" } else { &it.name };
-            line(labels(name, &it.image, &it.id, &it.group, Some(pod)), &it.counted);
+    }
+    for (index, what) in ["reads", "writes", "reads_bytes", "writes_bytes"].into_iter().enumerate()
+    {
+        let name = format!("container_fs_{what}_total");
+        text.head(&name, "counter", &format!("Block devices: {what}"));
+        for (labels, _) in &groups {
+            let [_, (_, group), ..] = labels;
+            for (device, counts) in transfers.get(*group).into_iter().flatten() {
+                let labels = [&[("device", device.as_str())], &labels[..]].concat();
+                text.line(&name, &labels, counts[index] as f64, at);
+            }
         }
     }
     for (what, places) in [("receive", 0), ("transmit", 1)] {

@@ -15,8 +15,8 @@ use k8s_openapi::api::core::v1::{
 use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
-use rustix::fs::StatVfs;
 
+use super::census::{Census, Found};
 use super::local_path::{LocalPath, enforced_bytes};
 use super::sized::{self, SizedVolume};
 use super::{blocking, csi, expand, host_path, is_mounted, ownership};
@@ -37,6 +37,7 @@ pub(super) struct Claims {
     ready: Arc<Mutex<BTreeMap<(String, String), Ready>>>,
     local_path: LocalPath,
     pub(super) drivers: Drivers,
+    pub(super) census: Arc<Census>,
 }
 
 /// A volume that has been set up for a pod.
@@ -59,9 +60,25 @@ enum Behind {
     Csi(Box<csi::Wanted>),
 }
 
+impl Behind {
+    fn found(&self, pod: &Pod, volume: &Volume) -> Found {
+        let (plugin, is_measured) = match self {
+            Self::Folder(_) | Self::Sized(..) => ("local-volume".to_owned(), true),
+            Self::Device(_) => ("local-volume".to_owned(), false),
+            Self::HostPath(_) => ("host-path".to_owned(), false),
+            Self::Nfs(..) => ("nfs".to_owned(), true),
+            Self::Csi(wanted) => (format!("csi:{}", wanted.source.driver), !wanted.is_block),
+        };
+        let Key { namespace, name } = Key::of(pod);
+        let claim = claim_name(&name, volume).filter(|_| is_measured);
+        let claim = claim.map(|claim| Key::new(namespace, claim));
+        Found { plugin: format!("kubernetes.io/{plugin}"), claim }
+    }
+}
+
 impl Claims {
     pub(super) fn new(local_path: LocalPath, drivers: Drivers) -> Self {
-        Self { ready: Arc::default(), local_path, drivers }
+        Self { ready: Arc::default(), local_path, drivers, census: Arc::default() }
     }
 
     /// Whether a volume is one of those that are made ready here.
@@ -70,14 +87,6 @@ impl Claims {
             || volume.ephemeral.is_some()
             || volume.nfs.is_some()
             || volume.csi.is_some()
-    }
-
-    pub(super) fn usage(&self) -> BTreeMap<Key, StatVfs> {
-        let usage = |ready: &Ready| match ready {
-            Ready::Sized(volume) => Some((volume.claim.clone(), volume.usage()?)),
-            _ => None,
-        };
-        self.ready.lock().values().filter_map(usage).collect()
     }
 
     /// Ends the use of a pod's volumes.
@@ -140,6 +149,8 @@ impl Claims {
             }
             _ => self.find(pod, volume, source).await?,
         };
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        self.census.wanted(uid, &volume.name, behind.found(pod, volume));
         let place = match behind {
             Behind::HostPath(host) => blocking(move || host_path(&host)).await?,
             Behind::Device(path) => path,

@@ -45,11 +45,11 @@ pub(super) struct Published {
 pub(super) struct Wanted {
     /// The name of its folder among the pod's.
     pub(super) name: String,
-    source: CSIPersistentVolumeSource,
+    pub(super) source: CSIPersistentVolumeSource,
     access_modes: Vec<String>,
     mount_options: Vec<String>,
     is_ephemeral: bool,
-    is_block: bool,
+    pub(super) is_block: bool,
 }
 
 impl Wanted {

@@ -5,6 +5,7 @@
 //! every kind must be idempotent and must never empty what a container may be using.
 
 pub mod atomic;
+mod census;
 pub(crate) mod claim;
 mod csi;
 mod disk_image;
@@ -57,7 +58,12 @@ pub struct Volumes {
     tokens: Arc<Tokens>,
     objects: Arc<mounted::Objects>,
     claims: Claims,
+    /// The mount points whose usage has been asked for, without an answer so far.
+    measuring: Arc<parking_lot::Mutex<std::collections::BTreeSet<PathBuf>>>,
 }
+
+/// How long a scrape waits for the usage of a volume.
+const USAGE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Why a volume could not be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +86,7 @@ impl Volumes {
             logs: paths.logs.clone(),
             tokens: Arc::default(),
             objects: Arc::default(),
+            measuring: Arc::default(),
             claims: Claims::new(
                 LocalPath::new(paths.volumes.clone(), node),
                 Drivers::new(kubelet_dir, node),
@@ -104,9 +111,28 @@ impl Volumes {
         ResourceClaims { pods: &self.pods, registry: &self.claims.drivers }
     }
 
-    /// The usage of the mounted `local-path` disk images, by claim.
-    pub(crate) fn claim_usage(&self) -> BTreeMap<Key, StatVfs> {
-        self.claims.usage()
+    /// The usage of the mounted claims. One whose server does not answer is left out, and is not asked
+    /// again until it has.
+    pub(crate) async fn claim_usage(&self) -> BTreeMap<Key, StatVfs> {
+        let measure = |(claim, place): (Key, PathBuf)| {
+            let asked = self.measuring.clone();
+            async move {
+                asked.lock().insert(place.clone()).then_some(())?;
+                let usage = kijabi_common::tasks::blocking(move || {
+                    let usage = rustix::fs::statvfs(&place).ok();
+                    asked.lock().remove(&place);
+                    usage
+                });
+                Some((claim, tokio::time::timeout(USAGE_WAIT_MAX, usage).await.ok()?.ok()??))
+            }
+        };
+        let all = self.claims.census.claims().into_iter().map(measure);
+        futures::future::join_all(all).await.into_iter().flatten().collect()
+    }
+
+    /// For each volume plugin: the volumes that pods want, and those that are set up.
+    pub(crate) fn counts(&self) -> BTreeMap<String, (u64, u64)> {
+        self.claims.census.counts()
     }
 
     /// Begins to watch the ConfigMaps and Secrets that a pod mounts.
@@ -159,7 +185,13 @@ impl Volumes {
         let mut failed = None;
         let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
         for volume in volumes.unwrap_or_default() {
-            match self.set_up_one(&from, mounted, uid, volume).await {
+            let (census, began) = (&self.claims.census, kijabi_common::clock::now());
+            if let Some(found) = census::Found::inline(volume) {
+                census.wanted(uid, &volume.name, found);
+            }
+            let place = self.set_up_one(&from, mounted, uid, volume).await;
+            census.tried(uid, &volume.name, place.as_ref().ok(), began.elapsed());
+            match place {
                 Ok(place) => drop(places.insert(volume.name.clone(), place)),
                 // The kubelet does not mount it at all.
                 Err(_) if !is_used(pod, &volume.name) => {}
@@ -254,6 +286,13 @@ impl Volumes {
 
     /// Unmounts and deletes everything of a pod but its logs.
     pub async fn tear_down(&self, uid: &str) -> Result<(), String> {
+        let began = kijabi_common::clock::now();
+        let removed = self.remove_all(uid).await;
+        self.claims.census.torn_down(uid, removed.is_ok(), began.elapsed());
+        removed
+    }
+
+    async fn remove_all(&self, uid: &str) -> Result<(), String> {
         self.resource_claims().unprepare(uid).await?;
         self.tokens.forget(uid);
         let folder = self.pod_folder(uid);

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use kijabi_client::Key;
-use rustix::fs::StatVfs;
 
 use super::disk_image::DiskImage;
 use super::{blocking, expand};
@@ -60,10 +59,6 @@ impl SizedVolume {
         if let Err(error) = expand::finish(client, claim, source, grow).await {
             tracing::warn!(claim = %self.claim, %error, "cannot expand the volume");
         }
-    }
-
-    pub(super) fn usage(&self) -> Option<StatVfs> {
-        self.image.as_ref().and_then(|_| rustix::fs::statvfs(&self.place).ok())
     }
 }
 

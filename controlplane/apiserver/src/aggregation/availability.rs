@@ -101,6 +101,9 @@ impl Availability {
         if *before != described {
             *self.aggregation.0.described.write() = Arc::new(described);
         }
+        let states =
+            verdicts.iter().map(|(name, why)| (name.as_str(), why.as_ref().map(|it| it.0)));
+        crate::metrics::set_availability(states);
         // Only now: whoever sees `Available` must find the resources in discovery.
         for (name, trouble) in verdicts {
             self.tell(cache, name, trouble).await?;

@@ -72,8 +72,9 @@ impl Authenticator {
             return Ok(with_authenticated(user));
         }
         if let PeerIdentity::Verified { user, not_after } = peer
-            && *not_after >= (clock::wall_ms() / 1_000) as i64
+            && let seconds_left @ 0.. = not_after.saturating_sub((clock::wall_ms() / 1_000) as i64)
         {
+            crate::metrics::certificate_used(seconds_left);
             return Ok(with_authenticated(user.clone()));
         }
         if let Some(token) = bearer {

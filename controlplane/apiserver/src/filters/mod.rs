@@ -114,7 +114,9 @@ impl Filters {
             tracing::debug!(?audit_id, path = %info.path, ?annotations, "audit annotations");
         }
         let served = self.router.serves(&info);
-        self.metrics.finished(&info, served, response.status().as_u16(), started.elapsed());
+        let took = started.elapsed();
+        self.metrics.finished(&info, served, response.status().as_u16(), took);
+        Metrics::worked(&info, served, took.saturating_sub(warnings.waiting()));
         let response = negotiate::error_as_accepted(response, accept.as_ref());
         let mut response = decorate::decorate(response, &audit_id, &warnings);
         if takes_gzip {
@@ -148,7 +150,7 @@ impl Filters {
         if info.is_long_running() && info.verb != "watch" {
             return self.answer(request).await;
         }
-        let admitted = match self.flow.enter(&info, &request.user).await {
+        let admitted = match request.warnings.wait(self.flow.enter(&info, &request.user)).await {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 self.in_flight.count_dropped(&info, &self.metrics);

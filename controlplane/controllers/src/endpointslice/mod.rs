@@ -5,6 +5,7 @@
 
 mod hints;
 mod plan;
+mod trigger;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +95,10 @@ impl Reconcile for EndpointSlices {
         let present = self.slices.indexed("service", &key.to_string());
         let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
         let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
-        for step in plan::plan(&service, &pods, &present, &hints::zone_cpu(&nodes), zone_of) {
+        for mut step in plan::plan(&service, &pods, &present, &hints::zone_cpu(&nodes), zone_of) {
+            if let SliceWrite::Create(slice) | SliceWrite::Replace(slice) = &mut step {
+                trigger::annotate(slice, &service, &pods, &present);
+            }
             self.carry_out(step, key).await?;
         }
         Ok(None)

@@ -20,10 +20,8 @@ const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Endpoints that are a lock say so here.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// What is not copied.
-const OWN_ANNOTATIONS: [&str; 2] = [
-    "endpoints.kubernetes.io/last-change-trigger-time",
-    "kubectl.kubernetes.io/last-applied-configuration",
-];
+const OWN_ANNOTATIONS: [&str; 2] =
+    [kijabi_client::well_known::TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Addresses copied from one subset (`--mirroring-max-endpoints-per-subset`).
 const ADDRESSES_MAX: usize = 1_000;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_agent::{Config, ServerConfig, hollow};
+use kijabi_common::metrics::Component;
 use kijabi_common::tasks::Shutdown;
 
 use crate::cli;
@@ -13,7 +14,7 @@ use crate::run::component;
 
 /// Runs the agent, or simulated nodes if `--hollow` asks for them.
 pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig).await?;
+    let client = component::client_of_file(&args.kubeconfig, Some(Component::Kubelet)).await?;
     if args.hollow > 0 {
         let mut config = hollow::Config::new(client, args.hollow);
         config.prefix = args.hollow_prefix;

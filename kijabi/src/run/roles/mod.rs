@@ -13,6 +13,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kijabi_common::metrics::Component;
 
 use crate::cli;
 use crate::cli::manual;
@@ -111,10 +112,10 @@ async fn scheduler(
     let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
     let kubeconfig =
         kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
-    let client = component::client_of_file(kubeconfig).await?;
-    let anonymous =
-        component::anonymous_client(&kijabi_common::config_text::read(kubeconfig)?, None).await?;
-    args.serving.start(serving::SCHEDULER_PORT, anonymous, &shutdown).await?;
+    let client = component::client_of_file(kubeconfig, Some(Component::Scheduler)).await?;
+    let text = kijabi_common::config_text::read(kubeconfig)?;
+    let anonymous = component::anonymous_client(Component::Scheduler, &text, None).await?;
+    args.serving.start(serving::SCHEDULER, anonymous, &shutdown).await?;
     let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
     alone(clients::SCHEDULER, options, kijabi_scheduler::run, shutdown).await
 }
@@ -123,7 +124,7 @@ async fn ingress(
     args: cli::Ingress,
     shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig).await?;
+    let client = component::client_of_file(&args.kubeconfig, None).await?;
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports };
     alone(clients::INGRESS, options, kijabi_ingress::run, shutdown).await
@@ -133,10 +134,10 @@ async fn controllers(
     args: cli::ControllerManager,
     shutdown: kijabi_common::tasks::Shutdown,
 ) -> anyhow::Result<()> {
-    let client = component::client_of_file(&args.kubeconfig).await?;
+    let client = component::client_of_file(&args.kubeconfig, Some(Component::Controllers)).await?;
     let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
-    let anonymous = component::anonymous_client(&kubeconfig, None).await?;
-    args.serving.start(serving::CONTROLLER_MANAGER_PORT, anonymous.clone(), &shutdown).await?;
+    let anonymous = component::anonymous_client(Component::Controllers, &kubeconfig, None).await?;
+    args.serving.start(serving::CONTROLLERS, anonymous.clone(), &shutdown).await?;
     let root_ca_pem = root_ca(args.root_ca_file.as_deref(), &args.kubeconfig)?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
     let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {

@@ -51,6 +51,19 @@ pub struct Member {
     parts: Mutex<Option<Parts>>,
 }
 
+/// What an operator watches of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vitals {
+    /// Whether it knows a leader.
+    pub has_leader: bool,
+    /// The members that vote.
+    pub voters: u64,
+    /// The size of its database, as the quota counts it.
+    pub size_bytes: u64,
+    /// The quota.
+    pub quota_bytes: u64,
+}
+
 /// What is taken apart when the member stops.
 struct Parts {
     raft: Raft,
@@ -94,6 +107,16 @@ impl Member {
     /// The URLs it listens on for clients.
     pub fn client_urls(&self) -> Vec<String> {
         self.client_urls.clone()
+    }
+
+    /// How it is now; nothing once it stops.
+    pub fn vitals(&self) -> Option<Vitals> {
+        let parts = self.parts.lock();
+        let store = &parts.as_ref()?.store;
+        let voters =
+            store.machine().read().members().iter().filter(|it| !it.is_learner).count() as u64;
+        let (size_bytes, quota_bytes) = store.metrics().size_and_quota();
+        Some(Vitals { has_leader: store.standing().leader != 0, voters, size_bytes, quota_bytes })
     }
 
     /// Stops it: requests that run may finish, then everything is made durable and closed.

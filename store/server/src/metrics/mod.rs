@@ -7,7 +7,6 @@ pub(crate) mod disk;
 pub(crate) mod lease;
 pub(crate) mod mvcc;
 pub(crate) mod peers;
-pub(crate) mod process;
 pub(crate) mod rpc;
 #[cfg(test)]
 mod tests;
@@ -15,7 +14,6 @@ mod tests;
 use std::time::Duration;
 
 use kijabi_machine::{Applied, Machine};
-use prometheus::core::Collector;
 use prometheus::{
     Encoder as _, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, Registry, TextEncoder,
@@ -26,10 +24,11 @@ use crate::logging::lines;
 use crate::store::Standing;
 use crate::watch::Tally;
 use disk::DiskMetrics;
+use kijabi_base::metrics::process::ProcessMetrics;
+use kijabi_base::metrics::register;
 use lease::LeaseMetrics;
 use mvcc::MvccMetrics;
 use peers::PeerMetrics;
-use process::ProcessMetrics;
 use rpc::{Rpc, RpcMetrics};
 
 /// A sync of the log that takes longer is logged, as in etcd.
@@ -71,15 +70,6 @@ pub(crate) struct Metrics {
     process: ProcessMetrics,
     healthcheck: IntGaugeVec,
     healthchecks: IntCounterVec,
-}
-
-fn register<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    collector: Result<C, prometheus::Error>,
-) -> C {
-    let collector = collector.expect("the name is a valid one");
-    registry.register(Box::new(collector.clone())).expect("each name is registered once");
-    collector
 }
 
 fn counter(registry: &Registry, name: &str, help: &str) -> IntCounter {
@@ -265,6 +255,11 @@ impl Metrics {
         if now.leader != 0 && before.leader != now.leader {
             self.leader_changes.inc();
         }
+    }
+
+    /// The size of the database as last measured, and its quota.
+    pub(crate) fn size_and_quota(&self) -> (u64, u64) {
+        (self.db_total_bytes.get() as u64, self.quota_bytes.get() as u64)
     }
 
     /// The database was measured.

@@ -120,7 +120,7 @@ impl Endpoints {
         } else {
             "StateFollower"
         };
-        let limit = crate::metrics::process::descriptors().1;
+        let limit = kijabi_base::metrics::process::descriptors().1;
         let variables = serde_json::json!({
             "cmdline": command_line(std::env::args()),
             "file_descriptor_limit": limit,

@@ -232,7 +232,8 @@ impl Webhooks {
         let kind = question.kind(form);
         let body = review::question(&uid, version, attributes, kind, &object, old.as_deref());
         let failed = |why: String| Failure::Calling(format!("failed to call webhook: {why}"));
-        let reply = destination.post(&*self.objects, &body, hook.timeout).await.map_err(failed)?;
+        let call = destination.post(&*self.objects, &body, hook.timeout);
+        let reply = attributes.notes.wait(call).await.map_err(failed)?;
         let bytes = reply.success().map_err(failed)?;
         let verdict = review::answer(bytes, &uid, version, self.is_mutating);
         let verdict = verdict.map_err(Failure::Calling)?;

@@ -1,7 +1,6 @@
 //! What the kernel says of this process, under Prometheus' common names.
 //!
-//! Owns: `process_*` and `os_fd_*`. Must not know: the store. A newcomer's trap: it is read when it
-//! is asked for, so a scrape pays for it and no request does.
+//! It is read when it is asked for, so a scrape pays for it and no request does.
 
 use prometheus::{Counter, Gauge, IntCounter, IntGauge, Registry};
 
@@ -9,7 +8,7 @@ use super::register;
 
 /// The collectors.
 #[derive(Debug)]
-pub(crate) struct ProcessMetrics {
+pub struct ProcessMetrics {
     fd_used: IntGauge,
     fd_limit: IntGauge,
     open_fds: IntGauge,
@@ -26,7 +25,8 @@ pub(crate) struct ProcessMetrics {
 // === impl ProcessMetrics ===
 
 impl ProcessMetrics {
-    pub(crate) fn new(registry: &Registry) -> Self {
+    /// Registers them.
+    pub fn new(registry: &Registry) -> Self {
         let whole = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
         let real = |name: &str, help: &str| register(registry, Gauge::new(name, help));
         let count = |name: &str, help: &str| register(registry, IntCounter::new(name, help));
@@ -57,8 +57,8 @@ impl ProcessMetrics {
         }
     }
 
-    /// Looks.
-    pub(crate) fn refresh(&self) {
+    /// Reads the current values.
+    pub fn refresh(&self) {
         let (used, limit) = descriptors();
         self.fd_used.set(used);
         self.fd_limit.set(limit);
@@ -79,7 +79,7 @@ impl ProcessMetrics {
 }
 
 /// File descriptors in use, and how many may be.
-pub(crate) fn descriptors() -> (i64, i64) {
+pub fn descriptors() -> (i64, i64) {
     let used = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as i64);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     (used, limit.map_or(i64::MAX, |limit| limit as i64))
