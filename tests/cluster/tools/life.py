@@ -1,19 +1,22 @@
 """Runs the model of a cluster's life (life/model.py) for some seeds, as root.
 
-Usage: scripts/cluster-tests.sh tool life SEED|FIRST..END [--length N | --steps NAME,NAME]
+Usage: scripts/cluster-tests.sh tool life SEED|FIRST..END [--jobs N] [--length N | --steps NAME,NAME]
+Several of them are separated by commas.
 With KIJABI_OLDER_BINARY, a seed that has the step `upgrade` begins on that program.
 """
 
 import argparse
+import subprocess
 import sys
 import traceback
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from life import model
 
 
 def seeds(text):
-    first, _, end = text.partition("..")
-    return range(int(first), int(end or int(first) + 1))
+    ranges = (part.partition("..") for part in text.split(","))
+    return [seed for first, _, end in ranges for seed in range(int(first), int(end or int(first) + 1))]
 
 
 def steps(text):
@@ -22,20 +25,47 @@ def steps(text):
     return text.split(",")
 
 
+def in_turn(plans):
+    """Yields each seed and whether it passed."""
+    for seed, names in plans.items():
+        try:
+            model.live(seed, names)
+        except AssertionError:
+            traceback.print_exc()
+            yield seed, False
+        else:
+            yield seed, True
+
+
+def side_by_side(plans, jobs):
+    """The same with a process for each seed, whose output is printed when it ends."""
+
+    def live(seed):
+        command = [sys.executable, "-m", "tools.life", str(seed), "--steps", ",".join(plans[seed])]
+        return seed, subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    pool = ThreadPoolExecutor(jobs)
+    try:
+        for future in as_completed([pool.submit(live, seed) for seed in plans]):
+            seed, done = future.result()
+            print(done.stdout, end="", flush=True)
+            yield seed, done.returncode == 0
+    finally:
+        pool.shutdown(cancel_futures=True)
+
+
 def main():
     parser = argparse.ArgumentParser(prog="life", description=__doc__)
     parser.add_argument("seeds", type=seeds)
+    parser.add_argument("--jobs", type=int, default=1, help="seeds that run at a time")
     parser.add_argument("--length", type=int, default=model.LENGTH, help="steps that a seed draws")
     parser.add_argument("--steps", type=steps, help=f"these instead, out of: {', '.join(model.STEPS)}")
     arguments = parser.parse_args()
-    failed = []
-    for seed in arguments.seeds:
-        try:
-            model.live(seed, arguments.steps or model.draw(seed, arguments.length))
-        except AssertionError:
-            traceback.print_exc()
-            failed.append(seed)
-    print(f"{len(arguments.seeds) - len(failed)} of {len(arguments.seeds)} seeds passed; failed: {failed}")
+    plans = {seed: arguments.steps or model.draw(seed, arguments.length) for seed in arguments.seeds}
+    outcomes = side_by_side(plans, arguments.jobs) if arguments.jobs > 1 else in_turn(plans)
+    failed = sorted(seed for seed, passed in outcomes if not passed)
+    if len(plans) > 1:
+        print(f"{len(plans) - len(failed)} of {len(plans)} seeds passed; failed: {failed}")
     sys.exit(bool(failed))
 
 
