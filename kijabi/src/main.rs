@@ -19,8 +19,6 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 use crate::run::roles;
 
 /// A third of the CPU of a write went into the C library's allocator.
@@ -52,9 +50,9 @@ fn main() -> ExitCode {
         },
         None => match kijabi_inspect::plug_in(Path::new(&program), &rest) {
             Some(command) => kijabi_inspect::run(command),
-            None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|all| {
-                roles::run(cli::Cli::parse_from(std::iter::once(program).chain(all)))
-            }),
+            None => cli::config_file::expand(rest)
+                .and_then(cli::kube::expand)
+                .and_then(|all| roles::run(cli::kube::parse(std::iter::once(program).chain(all)))),
         },
     };
     match ran {

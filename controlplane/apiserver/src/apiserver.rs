@@ -99,6 +99,7 @@ pub struct ApiServer {
     pki: Arc<Pki>,
     encryption: Option<Arc<Encryption>>,
     loopback: Loopback,
+    bootstrapped: Arc<AtomicBool>,
     shutdown: Shutdown,
     ended: Shutdown,
     #[cfg(test)]
@@ -125,6 +126,7 @@ impl ApiServer {
         let recording = record_history(&config, &backend.registry, &pki, &shutdown);
         let encryption = backend.registry.client().encryption();
         let loopback = Loopback::new(backend.resources.clone());
+        let bootstrapped = Arc::<AtomicBool>::default();
         let bootstrap = Bootstrap {
             client: loopback.clone(),
             store: backend.registry.client().clone(),
@@ -134,7 +136,7 @@ impl ApiServer {
             dns_address: config.service_cidr.dns_address(),
             hostname: config.hostname.clone(),
             defaults: config.cluster_defaults,
-            done: Arc::default(),
+            done: bootstrapped.clone(),
         };
         let definitions = Definitions::new(backend.registry.clone(), loopback.clone());
         let served = definitions.served();
@@ -165,6 +167,7 @@ impl ApiServer {
             pki,
             encryption,
             loopback,
+            bootstrapped,
             shutdown,
             ended,
             #[cfg(test)]
@@ -185,6 +188,11 @@ impl ApiServer {
     /// Its encryption at rest, if it has any.
     pub fn encryption(&self) -> Option<Arc<Encryption>> {
         self.encryption.clone()
+    }
+
+    /// Whether its own objects are in place, which takes most of the time until it is ready.
+    pub fn is_bootstrapped(&self) -> bool {
+        self.bootstrapped.load(Ordering::Relaxed)
     }
 
     /// Requests from inside the process.
@@ -428,6 +436,7 @@ fn filters(
                 authorizer: backend.authorizer.clone(),
             },
             health: health(registry, &bootstrap.done, definitions, shutdown),
+            pages: crate::zpages::Pages::new(config.flags.clone()),
             metrics,
         },
         shutdown: shutdown.clone(),

@@ -4,6 +4,7 @@
 //! lines. `listen` is where the socket is bound, `advertise_address` what the endpoints of the service
 //! `kubernetes` and certificates tell others.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -105,6 +106,8 @@ pub struct Config {
     pub request_timeout: Duration,
     /// Built-in resources that are neither served nor shown in discovery.
     pub disabled_kinds: Vec<&'static Kind>,
+    /// The flags that `/flagz` shows, by name.
+    pub flags: BTreeMap<String, String>,
 }
 
 impl Default for Config {
@@ -143,6 +146,7 @@ impl Default for Config {
             etcd_prefix: "/registry".into(),
             request_timeout: Duration::from_secs(60),
             disabled_kinds: Vec::new(),
+            flags: BTreeMap::new(),
         }
     }
 }

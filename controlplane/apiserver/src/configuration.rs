@@ -50,13 +50,20 @@ pub(crate) fn parse<T: DeserializeOwned>(
                 continue;
             }
         };
-        let mut object = decoded.object;
+        let (mut object, faults) = (decoded.object, decoded.strict.join(", "));
         if object["apiVersion"] != format!("{group}/{version}") || object["kind"] != kind {
             last = format!(
                 "no kind {} is registered for version {}",
                 object["kind"], object["apiVersion"]
             );
             continue;
+        }
+        // kube-apiserver, too, lets only the audit policy repeat a key.
+        if !faults.is_empty() {
+            if kind != "Policy" {
+                return Err(faults.split_whitespace().collect::<Vec<_>>().join(" "));
+            }
+            tracing::warn!(faults, "the audit policy is read leniently");
         }
         if let Some(fields) = object.as_object_mut() {
             for field in ["apiVersion", "kind", "metadata"] {

@@ -55,6 +55,7 @@ mod type_checks;
 pub mod usage;
 pub mod user;
 pub mod version;
+pub mod zpages;
 
 pub use apiserver::{ApiServer, StartError};
 pub use config::{ClusterDefaults, Config, Ipv4Cidr};

@@ -24,6 +24,7 @@ use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::version::version;
+use crate::zpages::Pages;
 
 /// The routes.
 pub struct Router {
@@ -47,6 +48,8 @@ pub struct Router {
     pub history: HistoryRoutes,
     /// Whether the server is well.
     pub health: Health,
+    /// `/flagz` and `/statusz`.
+    pub pages: Pages,
     /// The figures at `/metrics`.
     pub metrics: Arc<Metrics>,
 }
@@ -131,6 +134,8 @@ impl Router {
         let found = match path {
             "/" => Some(exchange::json(StatusCode::OK, &Self::index(&apis))),
             "/version" => Some(exchange::json(StatusCode::OK, &version())),
+            "/flagz" => Some(self.pages.flagz(headers)),
+            "/statusz" => Some(self.pages.statusz(headers)),
             "/metrics" => Some(exchange::with_type(
                 StatusCode::OK,
                 "text/plain; version=0.0.4; charset=utf-8",
@@ -163,6 +168,7 @@ impl Router {
         let others =
             ["/.well-known/openid-configuration", "/metrics/slis", "/openid/v1/jwks", "/version"];
         paths.extend(others.map(str::to_owned));
+        paths.extend(["/flagz", "/statusz"].map(str::to_owned));
         paths.sort_unstable();
         json!({ "paths": paths })
     }

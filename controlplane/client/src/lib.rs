@@ -6,6 +6,7 @@
 //! wrote; decide with that in mind.
 
 pub mod cache;
+pub mod declared_features;
 pub mod election;
 pub mod errors;
 pub mod events;

@@ -44,6 +44,8 @@ pub enum Plugin {
     InterPodAffinity,
     /// Devices for ResourceClaims.
     DynamicResources,
+    /// What nodes can do.
+    NodeDeclaredFeatures,
 }
 
 /// A set of plugins.
@@ -138,6 +140,8 @@ pub enum Reason {
     ClaimElsewhere,
     /// It has no free devices for a ResourceClaim.
     NoDevices,
+    /// The node does not declare a feature that the pod needs.
+    Features,
 }
 
 /// A refusal.
@@ -227,6 +231,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unschedulable => "node(s) were unschedulable",
+            Self::Features => "node(s) didn't match Pod's required features",
             Self::NodeName => "node(s) didn't match the requested node name",
             Self::Taint => "node(s) had untolerated taint(s)",
             Self::Affinity => "node(s) didn't match Pod's node affinity/selector",

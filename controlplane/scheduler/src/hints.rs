@@ -8,8 +8,14 @@ use crate::plugins::{inter_pod_affinity, pod_topology_spread};
 use crate::pod::PodInfo;
 
 /// Filters that are cheap to prepare and read one node only.
-const NODE_LOCAL: [&str; 5] =
-    ["NodeUnschedulable", "TaintToleration", "NodeAffinity", "NodePorts", "NodeResourcesFit"];
+const NODE_LOCAL: [&str; 6] = [
+    "NodeDeclaredFeatures",
+    "NodeUnschedulable",
+    "TaintToleration",
+    "NodeAffinity",
+    "NodePorts",
+    "NodeResourcesFit",
+];
 
 /// `node` was added, changed or deleted.
 pub(crate) fn node_changed(

@@ -32,6 +32,8 @@ pub struct Node {
     pub taints: Vec<Taint>,
     /// Whether it is cordoned.
     pub unschedulable: bool,
+    /// The features that it declares.
+    pub features: Vec<String>,
     /// What pods may use of it.
     pub allocatable: Resources,
     /// What its pods asked for.
@@ -60,7 +62,10 @@ impl Node {
         let labels = node.metadata.labels.clone().unwrap_or_default();
         let taints = spec.taints.unwrap_or_default();
         let unschedulable = spec.unschedulable.unwrap_or(false);
+        let features = node.status.as_ref().and_then(|status| status.declared_features.clone());
+        let features = features.unwrap_or_default();
         let changed = !self.present
+            || self.features != features
             || self.allocatable != allocatable
             || self.labels != labels
             || self.taints != taints
@@ -69,6 +74,7 @@ impl Node {
         self.allocatable = allocatable;
         self.labels = labels;
         self.taints = taints;
+        self.features = features;
         self.unschedulable = unschedulable;
         changed
     }

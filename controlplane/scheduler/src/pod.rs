@@ -131,6 +131,8 @@ pub struct PodInfo {
     pub claims: Vec<ClaimUse>,
     /// The ResourceClaims it uses.
     pub resource_claims: Vec<ClaimName>,
+    /// The features that its node must declare.
+    pub features: Vec<&'static str>,
     /// Affinity to other pods.
     pub(crate) affinity_terms: Vec<Arc<affinity::Term>>,
 }
@@ -191,6 +193,7 @@ impl PodInfo {
                 .and_then(|status| status.nominated_node_name.clone())
                 .filter(|name| !name.is_empty()),
             claims: claims(pod, spec),
+            features: kijabi_client::declared_features::required(spec),
             resource_claims: claims_of(pod).map(|(_, name)| name).collect(),
             gated: is_gated(pod, spec, profile.honors_gates),
             affinity_terms: affinity::compile_terms(

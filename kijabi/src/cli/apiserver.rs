@@ -169,6 +169,7 @@ impl Apiserver {
             authorization: own.authorization()?,
             bootstrap_token_auth: own.enable_bootstrap_token_auth,
             etcd_prefix: own.etcd_prefix.clone(),
+            flags: self.flags.clone(),
             request_timeout: own.request_timeout,
             disabled_kinds: apis::disabled(&own.runtime_config.join(","))?,
             cluster_defaults: match own.cluster_defaults.as_str() {

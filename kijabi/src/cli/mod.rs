@@ -249,6 +249,9 @@ pub(crate) struct ContainerImage {
 
 #[derive(Args, Debug)]
 pub(crate) struct Apiserver {
+    /// The value of each flag as text.
+    #[arg(skip)]
+    pub(crate) flags: std::collections::BTreeMap<String, String>,
     /// etcd endpoints, separated by commas: http(s)://host:port or unix:///path.
     #[arg(
         long,

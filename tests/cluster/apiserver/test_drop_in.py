@@ -190,6 +190,22 @@ def test_clusters_start_from_a_saved_one(tmp_path):
         assert done.returncode and not done.stdout and file in line and why in line
 
 
+def test_a_repeated_key_in_a_configuration_file_ends_the_start(servers):
+    head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\n"
+    file = servers.file("admission.yaml", head + "plugins: []\n" * 2)
+    flags = [
+        f"--cert-dir={servers.directory}/pki",
+        f"--secure-port={free_port()}",
+        "--bind-address=127.0.0.1",
+    ]
+    flags += ["--etcd-servers=" + ",".join(servers.store()), f"--admission-control-config-file={file}"]
+    done = subprocess.run(
+        ["kijabi", "--log=error", "apiserver", *flags], capture_output=True, text=True, timeout=120
+    )
+    (line,) = done.stderr.splitlines()
+    assert done.returncode == 1 and file in line and "plugins" in line
+
+
 def test_runtime_config_turns_apis_off(servers):
     off = "api/all=false,api/v1,v1/secrets=false,batch/v1/jobs=true"
     api = servers.apiserver(f"--runtime-config={off}", "--runtime-config", "apps/v1")

@@ -40,6 +40,30 @@ def test_restart_count_only_grows(node, solo):
     assert not (logs / "0.log").exists()
 
 
+def test_a_pod_that_needs_an_undeclared_feature_is_rejected(solo):
+    rule = {"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}}
+    main = container(restartPolicy="Never", restartPolicyRules=[rule])
+    assert outcome(solo, pod("p", main, nodeName=NAME))["reason"] == "PodFeatureUnsupported"
+
+
+@pytest.mark.skipif(not Path("/proc/pressure/cpu").exists(), reason="the kernel does not count pressure")
+def test_the_node_tells_its_pressure(solo):
+    def waited():
+        return int(re.search(r"total=(\d+)", Path("/proc/pressure/cpu").read_text())[1])
+
+    before, proxy = waited(), f"/api/v1/nodes/{NAME}/proxy"
+    eventually(
+        lambda: (
+            before <= solo.get(f"{proxy}/stats/summary")["node"]["cpu"]["psi"]["some"]["total"] <= waited()
+        )
+    )
+    text = solo.request("GET", f"{proxy}/metrics/cadvisor").text
+    seconds = float(
+        re.search(r'^container_pressure_cpu_waiting_seconds_total.*id="/".*} (\S+)', text, re.M)[1]
+    )
+    assert before <= round(seconds * 1e6) <= waited()
+
+
 def test_reservations_reduce_allocatable(solo):
     status = solo.nodes.get(NAME)["status"]
     capacity, allocatable = (
@@ -159,7 +183,13 @@ def test_pending_resize_survives_a_restart(node, solo):
         return container(resources={"requests": {"cpu": cpu}})
 
     solo.start(pod("p", asking("10m")))
-    solo.pods.patch("p/resize", {"spec": {"containers": [asking("9000")]}}, "strategic")
+
+    def ask_for_too_much():
+        # The API server believes the Node, until the agent next reports.
+        solo.nodes.patch(f"{NAME}/status", {"status": {"allocatable": {"cpu": "9000"}}})
+        return solo.pods.patch("p/resize", {"spec": {"containers": [asking("9000")]}}, "strategic")
+
+    eventually(ask_for_too_much)
     solo.pods.wait_condition("p", "PodResizePending")
     node.restart(**SETTINGS)
     solo.pods.patch("p", {"spec": {"activeDeadlineSeconds": 1000}})

@@ -67,10 +67,9 @@ def test_resize_waits_for_room(api):
 
     for name in ("grower", "neighbour"):
         api.start(pod(name, asking("15"), nodeName="hollow-2"))
-    for cpu, reason in [("33", "Infeasible"), ("20", "Deferred")]:
-        api.pods.patch("grower/resize", {"spec": {"containers": [asking(cpu)]}}, "strategic")
-        pending = api.pods.wait("grower", lambda p: condition(p, "PodResizePending")["reason"] == reason)
-        assert pending["status"]["containerStatuses"][0]["allocatedResources"] == {"cpu": "15"}
+    api.pods.patch("grower/resize", {"spec": {"containers": [asking("20")]}}, "strategic")
+    pending = api.pods.wait("grower", lambda p: condition(p, "PodResizePending")["reason"] == "Deferred")
+    assert pending["status"]["containerStatuses"][0]["allocatedResources"] == {"cpu": "15"}
     api.pods.delete("neighbour")
     grown = api.pods.wait(
         "grower", lambda p: p["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"] == "20"

@@ -148,6 +148,10 @@ impl Heartbeat {
         let mut status = status::status(&self.facts, &health, pressure, &images, &before, now);
         if self.data.is_some() {
             self.host.describe(&mut status);
+        } else {
+            // No container of a hollow node ends, so every restart rule holds.
+            let feature = kijabi_client::well_known::RESTARTS_ALL_CONTAINERS;
+            status.declared_features.get_or_insert_default().push(feature.to_owned());
         }
         let removed = status::adopt_extended_resources(&current, &mut status);
         let clock = kijabi_common::clock::now();

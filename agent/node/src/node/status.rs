@@ -108,6 +108,7 @@ pub fn status(
         daemon_endpoints: facts.port.map(|port| NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(port) }),
         }),
+        declared_features: Some(crate::DECLARED_FEATURES.map(str::to_owned).into()),
         images: Some(image_list(images)),
         node_info: Some(NodeSystemInfo {
             architecture: crate::image::architecture().to_owned(),

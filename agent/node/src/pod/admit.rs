@@ -105,6 +105,15 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
     None
 }
 
+/// Refuses a pod that needs a feature which this node does not declare.
+pub(super) fn missing_features(pod: &Pod) -> Option<Refusal> {
+    let mut missing = kijabi_client::declared_features::required(pod.spec.as_ref()?);
+    missing.retain(|name| !crate::DECLARED_FEATURES.contains(name));
+    let message =
+        || format!("Pod requires node features that are not available: {}", missing.join(", "));
+    (!missing.is_empty()).then(|| ("PodFeatureUnsupported", message()))
+}
+
 /// Refuses a pod whose host port would divert one of the cluster's own ports.
 // Differs from Kubernetes: the kubelet forwards any host port.
 fn reserved_port(pod: &Pod, host: &Host) -> Option<Refusal> {

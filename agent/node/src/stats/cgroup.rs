@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use super::block_io;
+use super::pressure::Pressure;
 
 /// Where the kernel shows its cgroups.
 const ROOT: &str = "/sys/fs/cgroup";
@@ -52,6 +53,8 @@ pub struct Usage {
     pub tasks: u64,
     /// Processes that were killed for want of memory.
     pub oom_kills: u64,
+    /// How long its tasks waited.
+    pub(super) pressure: Pressure,
 }
 
 /// The cgroups of this machine.
@@ -123,6 +126,7 @@ impl Groups {
             major_page_faults: memory.get("pgmajfault"),
             tasks: number("pids.current").unwrap_or_default(),
             oom_kills: events.get("oom_kill"),
+            pressure: Pressure::read(|name| folder.join(format!("{name}.pressure"))),
         })
     }
 
@@ -154,6 +158,7 @@ impl Groups {
             major_page_faults: pages.get("total_pgmajfault"),
             tasks: number(&folder("pids").join("pids.current")).unwrap_or_default(),
             oom_kills: killed.get("oom_kill"),
+            pressure: Pressure::default(),
         })
     }
 }

@@ -4,6 +4,7 @@
 //! network under /proc, so any process of a pod tells of the pod's.
 
 use super::cgroup::Usage;
+use super::pressure::Pressure;
 
 /// Nanoseconds of one tick in /proc/stat.
 const TICK_NANOS: u64 = 10_000_000;
@@ -21,7 +22,8 @@ pub(crate) struct Interface {
 /// CPU time and memory of the whole machine.
 pub(super) fn usage() -> Usage {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    of_texts(&read("/proc/stat"), &read("/proc/meminfo"), &read("/proc/vmstat"))
+    let usage = of_texts(&read("/proc/stat"), &read("/proc/meminfo"), &read("/proc/vmstat"));
+    Usage { pressure: Pressure::read(|name| format!("/proc/pressure/{name}").into()), ..usage }
 }
 
 fn of_texts(stat: &str, meminfo: &str, vmstat: &str) -> Usage {

@@ -8,6 +8,7 @@ mod block_io;
 pub mod cgroup;
 pub mod disk;
 mod host;
+mod pressure;
 mod prometheus;
 mod summary;
 
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock::{self, Instant};
 
@@ -181,7 +183,9 @@ impl Stats {
         for known in node.known.pods() {
             let uid = known.metadata.uid.as_deref().unwrap_or_default();
             if let Some(record) = records.get(uid) {
-                pods.push(named(uid, pod_resources::cgroup(node.cgroup, &known), record));
+                let mut pod = named(uid, pod_resources::cgroup(node.cgroup, &known), record);
+                name_images(&mut pod, &known);
+                pods.push(pod);
             }
         }
         let (groups, before) = (self.groups.clone(), before.cloned());
@@ -220,6 +224,17 @@ fn named(uid: &str, group: String, record: &PodRecord) -> PodSample {
         group,
         containers,
         ..PodSample::default()
+    }
+}
+
+/// The runtime lists containers with their images' ids; dashboards select by the names.
+fn name_images(sample: &mut PodSample, pod: &Pod) {
+    let Some(status) = &pod.status else { return };
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
+    for status in statuses.chain(&status.ephemeral_container_statuses).flatten() {
+        if let Some(container) = sample.containers.iter_mut().find(|it| it.name == status.name) {
+            container.image.clone_from(&status.image);
+        }
     }
 }
 

@@ -129,6 +129,26 @@ pub(crate) fn resource(sample: &Sample) -> String {
     text.0
 }
 
+/// The series of pressure, for the groups that have it.
+fn pressure<const N: usize>(text: &mut Text, groups: &[([(&str, &str); N], &Counted)], at: i64) {
+    for (index, resource) in ["cpu", "memory", "io"].into_iter().enumerate() {
+        for (word, who) in [("waiting", "some"), ("stalled", "all")] {
+            let name = format!("container_pressure_{resource}_{word}_seconds_total");
+            text.head(
+                &name,
+                "counter",
+                &format!("Time in which {who} tasks waited for {resource}"),
+            );
+            for (labels, counted) in groups {
+                let all = counted.usage.pressure;
+                let Some(stalls) = [all.cpu, all.memory, all.io][index] else { continue };
+                let waited = if who == "all" { stalls.full } else { stalls.some };
+                text.line(&name, labels, waited.total as f64 / 1e6, at);
+            }
+        }
+    }
+}
+
 /// The document at `/metrics/cadvisor`.
 pub(crate) fn cadvisor(sample: &Sample, transfers: &Transfers, cpus: i64) -> String {
     let (mut text, at) = (Text(String::new()), sample.at.as_millisecond());
@@ -147,6 +167,7 @@ pub(crate) fn cadvisor(sample: &Sample, transfers: &Transfers, cpus: i64) -> Str
             text.line(name, &labels, value(counted), at);
         }
     }
+    pressure(&mut text, &groups, at);
     for (index, what) in ["reads", "writes", "reads_bytes", "writes_bytes"].into_iter().enumerate()
     {
         let name = format!("container_fs_{what}_total");

@@ -62,6 +62,7 @@ pub(crate) fn summary(
         "memory": memory(&at, &sample.node.usage),
         "swap": swap(&at, &sample.node.usage),
     });
+    add_pressure(&mut of_node, &at, &sample.node.usage);
     if let Some(room) = &room {
         let inodes = room.inodes.saturating_sub(room.inodes_free);
         let fs = room.with(&at, DiskUse { bytes: room.used, inodes });
@@ -93,6 +94,7 @@ fn pod_item(at: &str, pod: &PodSample, disk: Option<(&Room, &PodDisk)>) -> Value
                 "memory": memory(at, &it.counted.usage),
                 "swap": swap(at, &it.counted.usage),
             });
+            add_pressure(&mut item, at, &it.counted.usage);
             if let Some((room, disk)) = disk {
                 let used = |them: &std::collections::BTreeMap<String, DiskUse>| {
                     them.get(&it.name).copied().unwrap_or_default()
@@ -112,6 +114,7 @@ fn pod_item(at: &str, pod: &PodSample, disk: Option<(&Room, &PodDisk)>) -> Value
         "swap": swap(at, &pod.counted.usage),
         "process_stats": {"process_count": pod.counted.usage.tasks},
     });
+    add_pressure(&mut item, at, &pod.counted.usage);
     if let Some((room, disk)) = disk {
         if !pod.network.is_empty() {
             item["network"] = network(at, &pod.network);
@@ -159,6 +162,16 @@ fn memory(at: &str, usage: &Usage) -> Value {
         memory["availableBytes"] = limit.saturating_sub(usage.working_set_bytes).into();
     }
     memory
+}
+
+fn add_pressure(item: &mut Value, at: &str, usage: &Usage) {
+    let all = usage.pressure;
+    for (name, stalls) in [("cpu", all.cpu), ("memory", all.memory), ("io", all.io)] {
+        if let Some(stalls) = stalls {
+            item[name]["time"] = at.into();
+            item[name]["psi"] = stalls.summary();
+        }
+    }
 }
 
 fn swap(at: &str, usage: &Usage) -> Value {

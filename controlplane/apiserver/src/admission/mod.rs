@@ -24,6 +24,7 @@ mod priority;
 mod privileged;
 mod recent;
 mod reserve;
+mod resize;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
@@ -286,6 +287,8 @@ impl Chain {
             Box::new(certificates::SubjectRestriction),
             Box::new(ingress_class::DefaultIngressClass::new(policies.ingress_classes.clone())),
             Box::new(topology_labels::PodTopologyLabels::new(policies.topology.clone())),
+            Box::new(resize::DeclaredFeatures(objects.clone())),
+            Box::new(resize::Capacity(objects.clone())),
             // What follows comes last, in this order.
             Box::new(policy::Mutating(policy::Source {
                 plurals: ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"],

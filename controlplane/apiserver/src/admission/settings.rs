@@ -13,7 +13,14 @@ use crate::configuration::{self, BadConfiguration, bad};
 use crate::outbound::Credentials;
 
 /// Plugins of Kubernetes that would change nothing here.
-const IDLE: [&str; 3] = ["AlwaysAdmit", "ClusterTrustBundleAttest", "NamespaceExists"];
+const IDLE: [&str; 6] = [
+    "AlwaysAdmit",
+    "ClusterTrustBundleAttest",
+    "JobValidation",
+    "NamespaceExists",
+    "PodGroupProtection",
+    "PodGroupWorkloadExists",
+];
 /// Its optional plugins that do not exist here. They may be disabled, but not enabled.
 const ABSENT: [&str; 9] = [
     "AlwaysDeny",

@@ -47,6 +47,7 @@ impl Strategy for Node {
         let spec = object.get_or_null("spec");
         let mut errors = taints(spec);
         errors.extend(resources(object));
+        errors.extend(declared_features(object));
         errors.extend(pod_cidrs(spec));
         errors
     }
@@ -63,6 +64,7 @@ impl Strategy for Node {
             ));
         }
         errors.extend(resources(object));
+        errors.extend(declared_features(object));
         let ids = (spec.text("providerID"), old_spec.text("providerID"));
         if !ids.1.is_empty() && ids.0 != ids.1 {
             errors.push(FieldError::forbidden(
@@ -186,6 +188,34 @@ fn resources(object: &Value) -> Vec<FieldError> {
             let path = format!("status.{list}.{name}");
             errors.extend(super::pod::resource_check::quantity_of(&path, name, amount));
         }
+    }
+    errors
+}
+
+fn declared_features(object: &Value) -> Vec<FieldError> {
+    const NAME_BYTES_MAX: usize = 253;
+    let is_word = |part: &str| {
+        part.starts_with(|first: char| first.is_ascii_alphabetic())
+            && part.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+    let (mut errors, mut previous) = (Vec::new(), None);
+    for (index, feature) in object.get_or_null("status").list("declaredFeatures").iter().enumerate()
+    {
+        let name = feature.as_str().unwrap_or_default();
+        let path = format!("status.declaredFeatures[{index}]");
+        let is_name = name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|first: char| first.is_ascii_uppercase())
+            && name.split('/').all(is_word);
+        if !is_name {
+            let detail = "must be like MyFeature or MyFeature/part, of at most 253 characters";
+            errors.push(check::invalid(&path, name, detail));
+        }
+        if previous == Some(name) {
+            errors.push(FieldError::duplicate(path, feature));
+        } else if previous > Some(name) {
+            errors.push(check::invalid(path, name, "list must be sorted alphabetically"));
+        }
+        previous = Some(name);
     }
     errors
 }

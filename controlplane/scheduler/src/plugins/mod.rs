@@ -7,6 +7,7 @@ pub mod dynamic_resources;
 pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
+pub mod node_declared_features;
 pub mod node_name;
 pub mod node_ports;
 pub mod node_resources_balanced;
@@ -36,6 +37,7 @@ pub const FILTERS: &[(&str, PrepareFilter)] = &[
     ("PodTopologySpread", pod_topology_spread::filter::prepare),
     ("InterPodAffinity", inter_pod_affinity::filter::prepare),
     ("DynamicResources", dynamic_resources::prepare),
+    ("NodeDeclaredFeatures", node_declared_features::prepare),
 ];
 
 /// The scores of kube-scheduler's default profile, with their weights.

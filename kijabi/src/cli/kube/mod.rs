@@ -17,7 +17,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub(crate) use self::table::boolean;
-use super::Cli;
+use super::{Cli, Command};
 
 /// The names under which the binary is a program of Kubernetes, and the subcommand of each.
 pub(crate) const PROGRAMS: [(&str, &str); 3] = [
@@ -49,7 +49,7 @@ pub(crate) fn parse_linked(
         return Ok(None);
     }
     let translated = translate(command, arguments)?;
-    let parser = Cli::command().mut_subcommand(command, |own| {
+    let mut parser = Cli::command().mut_subcommand(command, |own| {
         defaults(command, &translated.arguments)
             .into_iter()
             .fold(own.override_usage(format!("{program} [OPTIONS]")), |own, (id, value)| {
@@ -57,8 +57,8 @@ pub(crate) fn parse_linked(
             })
     });
     let all = [program, command].map(OsString::from).into_iter().chain(translated.told());
-    match parser.try_get_matches_from(all) {
-        Ok(matches) => Ok(Some(Cli::from_arg_matches(&matches)?)),
+    match parser.try_get_matches_from_mut(all) {
+        Ok(matches) => Ok(Some(with_flags(&parser, &matches)?)),
         Err(help) if !help.use_stderr() => help.exit(),
         Err(error) => {
             let text = error.to_string();
@@ -66,6 +66,31 @@ pub(crate) fn parse_linked(
             Err(anyhow::anyhow!(first.split_whitespace().collect::<Vec<_>>().join(" ")))
         }
     }
+}
+
+/// Parses the command line of `kijabi`, or ends the process with the help or a usage error.
+pub(crate) fn parse(arguments: impl Iterator<Item = OsString>) -> Cli {
+    let mut parser = Cli::command();
+    let matches = parser.try_get_matches_from_mut(arguments);
+    matches.and_then(|matches| with_flags(&parser, &matches)).unwrap_or_else(|error| error.exit())
+}
+
+/// The parsed command line. An API server also keeps the text of its flags, for `/flagz`.
+fn with_flags(parser: &clap::Command, matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
+    let mut cli = Cli::from_arg_matches(matches)?;
+    if let (Command::Apiserver(server), Some((name, given))) =
+        (&mut cli.command, matches.subcommand())
+    {
+        let flags = parser.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);
+        let shown = flags.filter(|flag| !flag.is_hide_set()).filter_map(|flag| {
+            let name = flag.get_long().filter(|name| !matches!(*name, "help" | "version"))?;
+            let values = given.try_get_raw(flag.get_id().as_str()).ok()?.into_iter().flatten();
+            let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+            Some((name.to_owned(), values.join(",")))
+        });
+        server.flags = shown.collect();
+    }
+    Ok(cli)
 }
 
 /// The arguments of `kijabi`, translated if their subcommand stands for a program of Kubernetes.

@@ -42,6 +42,8 @@ SINCE_1_34 = {
     "exec needs create": r"^CODE .* gets pods/a/exec",
     "impersonation without a user is a 400": r"^CODE impersonate .*without impersonating a user",
     "bootstrap roles": r"^OBJECT bootstrap (cluster)?roles |^OBJECT node may \w+ events.events",
+    "a resize changes only CPU and memory": r"^STRICT free/resize .*ephemeral-storage.* \| 200 \| 422 .*only cpu and memory",
+    "a resize needs its node": r"^STRICT \S+/resize .* \| 200 \| 403 .*(node .* not found|enough allocatable)",
     "a node cannot set owners": r"^STRICT node registers .*not allowed to set ownerReferences",
 }
 # By the first words of the row.
@@ -52,6 +54,7 @@ DOCUMENTED = {
     "a projected token": r"^STRICT .*serviceAccountToken.path=.*conflicting duplicate paths",
     "a StatefulSet's `maxUnavailable`": r"^\w+ sts \w+ spec.updateStrategy.rollingUpdate.maxUnavailable",
     "a Service's condition": r"^OBJECT .*lastTransitionTime=null \| .*1970-",
+    "`/openapi/v3/`": r"^OBJECT path /openapi/v3/ \| =404 \| =200",
     "odd paths": r"\| 400 invalid name or namespace",
     "an empty list or map": r"^OBJECT .* \| \S+=null \| \S+=\[\]$|^(LAX|OBJECT|MANAGED) [^|]*(=\[\]|=\{\}|caBundle=\"\"|managedFields: \[\]\}*) \| "
     r"(422 .*(cannot be set|may not be set for Res|at least one Policy|is immutable when)|.metadata.generation=2|.metadata.managedFields=<absent>|=\[\"m \"\])",

@@ -161,7 +161,6 @@ fn ephemeral<'a>(
     errors
 }
 
-// Differs from Kubernetes: the action `RestartAllContainers` is refused, as the node agent lacks it.
 /// The container's own restart policy and its rules.
 fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> {
     const RULES_MAX: usize = 20;
@@ -181,7 +180,8 @@ fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> 
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.restartPolicyRules[{index}]");
-        errors.extend(check::one_of(&format!("{path}.action"), rule.text("action"), &["Restart"]));
+        let actions = ["Restart", "RestartAllContainers"];
+        errors.extend(check::one_of(&format!("{path}.action"), rule.text("action"), &actions));
         if !rule.has("exitCodes") {
             errors.push(FieldError::required(format!("{path}.exitCodes"), "must be specified"));
             continue;

@@ -1,11 +1,11 @@
-//! Updates through the `resize` subresource (KEP-1287): CPU, memory and resize policies only.
+//! Updates through the `resize` subresource (KEP-1287): CPU and memory only.
 
 use serde_json::Value;
 
 use super::resources::qos_class;
 use crate::field::FieldError;
 use crate::kinds::check;
-use crate::kinds::look::{EditFields, Look, bump_generation_for};
+use crate::kinds::look::{EditFields, Look, bump_generation_for, same};
 use crate::update::only_new;
 
 const LISTS: [&str; 2] = ["initContainers", "containers"];
@@ -60,6 +60,7 @@ pub fn validate_resize(object: &Value, old: &Value) -> Vec<FieldError> {
             let path = format!("spec.{list}[{index}]");
             if new.text("name") == old.text("name") {
                 errors.extend(resources(new, old, &path));
+                errors.extend(policies(new, old, list == "initContainers", &path));
             } else {
                 let detail = format!("{list} may not be renamed or reordered on resize");
                 errors.push(FieldError::forbidden(format!("{path}.name"), &detail));
@@ -71,6 +72,22 @@ pub fn validate_resize(object: &Value, old: &Value) -> Vec<FieldError> {
 
 fn names<'a>(spec: &'a Value, list: &str) -> Vec<&'a str> {
     spec.list(list).iter().map(|container| container.text("name")).collect()
+}
+
+/// A resize policy cannot change, and an init container that runs to its end is not restarted.
+fn policies(new: &Value, old: &Value, is_init: bool, path: &str) -> Option<FieldError> {
+    if new.list("resizePolicy") != old.list("resizePolicy") {
+        let path = if is_init { path } else { "spec" };
+        return Some(FieldError::forbidden(path, "only cpu and memory resources are mutable"));
+    }
+    let restarts = |policy: &Value| policy.text("restartPolicy") == "RestartContainer";
+    let is_refused = is_init
+        && new.text("restartPolicy") != "Always"
+        && new.list("resizePolicy").iter().any(restarts)
+        && !same(new.get_or_null("resources"), old.get_or_null("resources"));
+    let detail =
+        "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+    is_refused.then(|| FieldError::forbidden(path, detail))
 }
 
 /// Compares the `resources` field of two containers or two pod specs.
