@@ -17,10 +17,12 @@ use rustix::process::{Pid, Signal, getppid, kill_process};
 use serde_json::Value;
 
 use super::saved::{self, Saved};
-use super::{Controllers, NODES, wait_for};
+use super::{Controllers, NODES};
 use crate::run::{component, logging};
 
 const PARENT_POLL: Duration = Duration::from_millis(100);
+/// Small, because on tmpfs each cluster holds a whole file in memory.
+const WAL_FILE_BYTES: u64 = 1 << 20;
 /// How long a command has between SIGTERM and SIGKILL.
 const COMMAND_STOP_MAX: Duration = Duration::from_secs(10);
 
@@ -91,6 +93,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         data_dir: data.join("store"),
         listen_client_urls: vec![socket.clone()],
         listen_peer_urls: Vec::new(),
+        wal_file_bytes: WAL_FILE_BYTES,
         ..kijabi_server::Config::default()
     };
     let mut config = kijabi_apiserver::Config {
@@ -133,19 +136,16 @@ async fn with_server(
 ) -> anyhow::Result<i32> {
     let kubeconfig = server.pki().admin_kubeconfig()?;
     // The controllers outlive the command, which may clean up when it is told to stop.
-    let stop = Shutdown::new();
+    let (ready, stop) = (Shutdown::new(), Shutdown::new());
     let controllers = async {
         let ended =
-            super::run(args.controllers, args.nodes, &kubeconfig, server.pki(), &stop).await;
+            super::run((args.controllers, args.nodes), &kubeconfig, server, &ready, &stop).await;
         shutdown.trigger();
         ended
     };
     let user = async {
         let status = tokio::select! {
-            ready = wait_ready(args, &kubeconfig) => match ready {
-                Ok(()) => hand_over(args, data, &kubeconfig, shutdown).await,
-                Err(error) => Err(error),
-            },
+            () = ready.wait() => hand_over(args, data, &kubeconfig, shutdown).await,
             () = shutdown.wait() => Err(anyhow!("stopped before the cluster was ready")),
         };
         stop.trigger();
@@ -153,22 +153,6 @@ async fn with_server(
     };
     let (controllers, status) = tokio::join!(controllers, user);
     controllers.and(status)
-}
-
-/// Waits until a pod could be created and run.
-async fn wait_ready(args: &TestCluster, kubeconfig: &str) -> anyhow::Result<()> {
-    let client = component::client(kubeconfig).await?;
-    wait_for(&client, "/readyz", |_| true).await?;
-    if args.controllers == Controllers::All {
-        wait_for(&client, "/api/v1/namespaces/default/serviceaccounts/default", |_| true).await?;
-        let last = format!("/api/v1/nodes/hollow-{}", args.nodes - 1);
-        let is_untainted = |node: &str| {
-            serde_json::from_str::<Value>(node)
-                .is_ok_and(|node| node["spec"]["taints"][0].is_null())
-        };
-        wait_for(&client, &last, is_untainted).await?;
-    }
-    Ok(())
 }
 
 /// Gives the cluster to its user until that one is done; the exit status.

@@ -8,17 +8,22 @@ mod saved;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::try_join;
+use k8s_openapi::api::core::v1::ServiceAccount;
+use kijabi_apiserver::ApiServer;
 use kijabi_common::clock;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::Pki;
+use kube::api::{Api, PostParams};
+use serde_json::Value;
 
 use crate::run::clients::{CONTROLLERS, Roles, SCHEDULER};
 use crate::run::component;
 
 /// Simulated nodes, unless a flag says otherwise.
 pub(crate) const NODES: u32 = 1;
-const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(1);
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// What runs beside the API server.
@@ -32,23 +37,73 @@ pub(crate) enum Controllers {
     All,
 }
 
-/// Runs the controllers as the user of `kubeconfig` until `shutdown`, or until one fails.
+/// Runs the controllers as the user of `kubeconfig` until `shutdown`, or until one fails. `ready` is
+/// triggered once pods can be created and every node is Ready; the controllers may still be filling
+/// their caches then.
 pub(crate) async fn run(
-    controllers: Controllers,
-    nodes: u32,
+    (controllers, nodes): (Controllers, u32),
     kubeconfig: &str,
-    pki: &Pki,
+    server: &ApiServer,
+    ready: &Shutdown,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
-    if controllers == Controllers::None {
-        shutdown.wait().await;
+    let client = component::client(kubeconfig).await?;
+    let mut roles = Roles::new(OnError::Return, shutdown.child());
+    let running = async {
+        // Each request for `/readyz` asks the store, and would slow the start down.
+        let deadline = clock::now() + START_MAX;
+        while !server.is_bootstrapped() && clock::now() < deadline {
+            tokio::time::sleep(POLL).await;
+        }
+        wait_for(&client, "/readyz", |_| true).await?;
+        if controllers == Controllers::All {
+            let hollow = kijabi_agent::hollow::Config::new(client.clone(), nodes);
+            roles.start("hollow-nodes", hollow, kijabi_agent::hollow::run);
+            tokio::select! {
+                both = try_join(default_account(&client), wait_for_nodes(&client, nodes)) => both.map(drop)?,
+                ended = roles.first_end() => return ended,
+            }
+        }
+        ready.trigger();
+        start_controllers(controllers, client.clone(), server.pki(), &mut roles);
+        roles.first_end().await
+    };
+    let ended = tokio::select! {
+        ended = running => ended,
+        () = shutdown.wait() => Ok(()),
+    };
+    roles.stop().await;
+    ended
+}
+
+/// Creates the account that pods in `default` need, which would otherwise wait for its controller.
+async fn default_account(client: &kube::Client) -> anyhow::Result<()> {
+    let mut account = ServiceAccount::default();
+    account.metadata.name = Some("default".into());
+    let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
+    // A saved cluster has it, and may have a webhook that would refuse the attempt.
+    if accounts.get_opt("default").await?.is_some() {
         return Ok(());
     }
-    let client = component::client(kubeconfig).await?;
-    tokio::select! {
-        ready = wait_for(&client, "/readyz", |_| true) => ready?,
-        () = shutdown.wait() => return Ok(()),
+    match accounts.create(&PostParams::default(), &account).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+        created => created.map(drop).context("cannot create the default service account"),
     }
+}
+
+async fn wait_for_nodes(client: &kube::Client, nodes: u32) -> anyhow::Result<()> {
+    let is_ready = |node: &str| {
+        let node: Value = serde_json::from_str(node).unwrap_or_default();
+        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
+    };
+    for index in 0..nodes {
+        wait_for(client, &format!("/api/v1/nodes/hollow-{index}"), is_ready).await?;
+    }
+    Ok(())
+}
+
+fn start_controllers(controllers: Controllers, client: kube::Client, pki: &Pki, roles: &mut Roles) {
     // One name for every start: a server that is restarted need not wait for its own Leases.
     let identity = "kijabi-test".to_owned();
     let options = kijabi_controllers::Options {
@@ -60,20 +115,18 @@ pub(crate) async fn run(
         identity: identity.clone(),
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
     };
-    let mut roles = Roles::new(OnError::Return, shutdown.child());
-    if controllers == Controllers::Gc {
-        roles.start(CONTROLLERS, options, kijabi_controllers::run_garbage_collection);
-    } else {
-        roles.start(CONTROLLERS, options, kijabi_controllers::run);
-        let config = kijabi_scheduler::Config::default();
-        let scheduling = kijabi_scheduler::Options { client: client.clone(), identity, config };
-        roles.start(SCHEDULER, scheduling, kijabi_scheduler::run);
-        let hollow = kijabi_agent::hollow::Config::new(client, nodes);
-        roles.start("hollow-nodes", hollow, kijabi_agent::hollow::run);
+    match controllers {
+        Controllers::None => {}
+        Controllers::Gc => {
+            roles.start(CONTROLLERS, options, kijabi_controllers::run_garbage_collection);
+        }
+        Controllers::All => {
+            roles.start(CONTROLLERS, options, kijabi_controllers::run);
+            let config = kijabi_scheduler::Config::default();
+            let scheduling = kijabi_scheduler::Options { client, identity, config };
+            roles.start(SCHEDULER, scheduling, kijabi_scheduler::run);
+        }
     }
-    let ended = roles.first_end().await;
-    roles.stop().await;
-    ended
 }
 
 /// Waits until a GET of `path` succeeds with a body that `is_wanted`.
@@ -82,7 +135,8 @@ async fn wait_for(
     path: &str,
     is_wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<()> {
-    let deadline = clock::now() + START_MAX;
+    let start = clock::now();
+    let deadline = start + START_MAX;
     loop {
         let answer = client.request_text(http::Request::get(path).body(Vec::new())?).await;
         if answer.as_deref().is_ok_and(&is_wanted) {
@@ -92,6 +146,6 @@ async fn wait_for(
             answer.with_context(|| format!("the cluster did not start: {path}"))?;
             anyhow::bail!("the cluster did not start: {path} is not ready");
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL + (clock::now() - start) / 10).await;
     }
 }

@@ -22,6 +22,8 @@ const FORMAT: u32 = 1;
 const TOKEN_KEY: &str = "sa.key";
 const OBJECTS_START: &[u8] = b"/registry/";
 const OBJECTS_END: &[u8] = b"/registry0";
+/// Where API servers note the oldest revision that they rely on.
+const HISTORY_START: &[u8] = b"compact_rev_key";
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const PAGE_OBJECTS: i64 = 500;
 /// Both are within the store's default limits for a transaction.
@@ -121,7 +123,7 @@ impl Saved {
     pub(super) async fn restore(self, store: &str, pki: &Path) -> anyhow::Result<()> {
         std::fs::create_dir_all(pki)?;
         kijabi_pki::write_private(&pki.join(TOKEN_KEY), &self.token_key)?;
-        let client = connect(store).await?;
+        let mut client = connect(store).await?;
         let writes =
             futures::stream::iter(batches(self.objects)).map(|success| {
                 let mut client = client.clone();
@@ -129,7 +131,15 @@ impl Saved {
                     client.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop)
                 }
             });
-        Ok(writes.buffer_unordered(BATCHES_IN_FLIGHT).try_collect::<()>().await?)
+        writes.buffer_unordered(BATCHES_IN_FLIGHT).try_collect::<()>().await?;
+        // The cluster's history begins here. Otherwise each watch cache would replay these writes.
+        let key = Bytes::from_static(HISTORY_START);
+        let read = client.range(RangeRequest { key: key.clone(), ..Default::default() }).await?;
+        let next = read.into_inner().header.context("the store told no revision")?.revision + 1;
+        client
+            .put(PutRequest { key, value: next.to_string().into(), ..Default::default() })
+            .await?;
+        Ok(())
     }
 }
 

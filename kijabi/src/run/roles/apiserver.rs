@@ -39,8 +39,16 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
         write_private(path, kubeconfig.as_bytes())?;
     }
     // The controllers stop before the server that they talk to.
+    let beside = async {
+        if controllers == testing::Controllers::None {
+            shutdown.wait().await;
+            return Ok(());
+        }
+        let (wanted, ready) = ((controllers, testing::NODES), Shutdown::new());
+        testing::run(wanted, &kubeconfig, &server, &ready, &shutdown).await
+    };
     let ended = tokio::select! {
-        ended = testing::run(controllers, testing::NODES, &kubeconfig, server.pki(), &shutdown) => ended,
+        ended = beside => ended,
         () = server.wait() => Err(anyhow!("the API server stopped")),
     };
     server.shutdown().await;

@@ -16,6 +16,8 @@ pub(super) fn database_options() -> Result<Options, rocksdb::Error> {
     options.set_max_background_jobs(2);
     // A large file does not wait for the disk as a whole, and the log with it.
     options.set_bytes_per_sync(SYNC_BYTES);
+    // The default reserves 4 MiB, which on tmpfs is memory.
+    options.set_manifest_preallocation_size(64 << 10);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_stats_dump_period_sec(0);

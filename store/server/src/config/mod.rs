@@ -49,6 +49,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Where the Raft log lives, if not in the data folder (`--wal-dir`).
     pub wal_dir: Option<PathBuf>,
+    /// The size of each file of that log, which is reserved when the file is made.
+    pub wal_file_bytes: u64,
     /// URLs to listen on for clients: `http[s]://host:port` or `unix[s]:///path`; port 0 picks one.
     pub listen_client_urls: Vec<String>,
     /// URLs for HTTP clients alone. If there are any, [`Config::listen_client_urls`] only take gRPC.
@@ -151,6 +153,7 @@ impl Default for Config {
             name: DEFAULT_NAME.into(),
             data_dir: PathBuf::from("default.etcd"),
             wal_dir: None,
+            wal_file_bytes: kijabi_base::limits::LOG_SEGMENT_BYTES,
             listen_client_urls: vec![DEFAULT_CLIENT_URL.into()],
             listen_client_http_urls: Vec::new(),
             advertise_client_urls: Vec::new(),

@@ -87,7 +87,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let crew = RunningCrew::start("raft");
     let peers = Peers::new(identity, Arc::clone(&dial), patience, activity, crew.spawner().clone());
     let (state, settings, started) = (Arc::new(state), Settings::default(), clock::now());
-    let (wal, machine) = read(&wal_dir, &metrics, &state, settings)?;
+    let (wal, machine) = read(&wal_dir, config.wal_file_bytes, &metrics, &state, settings)?;
     if machine.is_member_removed(identity.member_id) {
         return Err(Cause::Removed);
     }
@@ -160,12 +160,13 @@ fn peer_tls(config: &Config) -> Result<Option<Arc<ClientTls>>, Cause> {
 /// Opens the log and the machine, both at once: each reads all it has.
 fn read(
     wal_dir: &Path,
+    segment_bytes: u64,
     metrics: &Arc<Metrics>,
     state: &Arc<State>,
     settings: Settings,
 ) -> Result<(Wal, Machine), Cause> {
     thread::scope(|scope| {
-        let open = || open_wal(wal_dir, metrics);
+        let open = || open_wal(wal_dir, segment_bytes, metrics);
         let log = thread::Builder::new().name("read-log".into()).spawn_scoped(scope, open)?;
         let machine = Machine::open(Arc::clone(state) as _, settings);
         let wal = log.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -173,8 +174,12 @@ fn read(
     })
 }
 
-fn open_wal(dir: &Path, metrics: &Arc<Metrics>) -> Result<Wal, WalError> {
+fn open_wal(dir: &Path, segment_bytes: u64, metrics: &Arc<Metrics>) -> Result<Wal, WalError> {
     let metrics = Arc::clone(metrics);
     let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
-    Wal::open(Arc::new(RealVfs), dir, WalOptions { on_sync, ..WalOptions::default() })
+    Wal::open(
+        Arc::new(RealVfs),
+        dir,
+        WalOptions { segment_bytes, on_sync, ..WalOptions::default() },
+    )
 }
