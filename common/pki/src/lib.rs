@@ -329,12 +329,13 @@ fn ensure_token_key(dir: &Path) -> Result<(String, String), PkiError> {
         }
     };
     let own = PrivateKey::from_pem(&key).map_err(|why| PkiError::Content { path, why })?;
+    let own = own.public().to_pem();
+    let is_cut_short = |pem: &str| own.starts_with(pem) && pem.trim_end() != own.trim_end();
     let keys = match files::read(&public)? {
-        Some(pem) => pem,
-        None => {
-            let pem = own.public().to_pem();
-            files::write_private(&public, pem.as_bytes())?;
-            pem
+        Some(pem) if !is_cut_short(&pem) => pem,
+        _ => {
+            files::write_private(&public, own.as_bytes())?;
+            own
         }
     };
     Ok((key, keys))

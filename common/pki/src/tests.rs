@@ -97,6 +97,16 @@ fn whichever_file_is_lost_no_other_key_changes() {
 }
 
 #[test]
+fn a_public_token_key_that_is_cut_short_is_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let whole = Pki::ensure(dir.path(), &options()).unwrap().token_public_pem().to_owned();
+    let path = dir.path().join("sa.pub");
+    std::fs::write(&path, &whole[..whole.len() / 2]).unwrap();
+    assert_eq!(Pki::ensure(dir.path(), &options()).unwrap().token_public_pem(), whole);
+    assert_eq!(std::fs::read_to_string(path).unwrap(), whole);
+}
+
+#[test]
 fn an_interrupted_first_start_is_completed() {
     let dir = tempfile::tempdir().unwrap();
     let first = Pki::ensure(dir.path(), &options()).unwrap();

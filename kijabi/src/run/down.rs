@@ -38,16 +38,18 @@ pub(crate) fn running(data: &Path) -> Option<Pid> {
     text.trim().parse().ok().and_then(as_cluster).or_else(|| lock_holder(data))
 }
 
-/// The `kijabi run` that has the directory's lock open, for when the pid file is lost.
+/// The `kijabi run` that has the directory's lock open, for when the pid file is lost. The lock's file
+/// may be lost with it.
 fn lock_holder(data: &Path) -> Option<Pid> {
-    let lock = data.join(lock::FILE).canonicalize().ok()?;
+    let data = data.canonicalize().ok()?;
+    let names = [data.join(lock::FILE), data.join(format!("{} (deleted)", lock::FILE))];
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
     let mut pids =
         processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
     pids.find(|pid| {
         let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
         let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == lock))
+        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|it| names.contains(&it)))
     })
 }
 
