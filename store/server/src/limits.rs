@@ -48,8 +48,9 @@ pub(crate) const TLS_FILE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) const HANDSHAKES_MAX: usize = 1_024;
 /// Bytes of the headers of one HTTP/2 request.
 pub(crate) const H2_HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Streams that a client opened and reset before they were looked at.
-pub(crate) const H2_PENDING_RESETS_MAX: usize = 20;
+/// Streams that a client opened and reset before they were looked at. A member that stalls for
+/// some seconds finds that many calls of an API server given up, and must keep its connection.
+pub(crate) const H2_PENDING_RESETS_MAX: usize = 256;
 /// Streams that were reset because of what the client did on them.
 pub(crate) const H2_RESETS_BY_ERROR_MAX: usize = 1_024;
 /// Bytes of answers on one HTTP/2 stream that the client has not taken yet.

@@ -34,6 +34,12 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 /// The head of a request for a path that the static table has: `POST / http`.
 const HEAD: &[u8] = &[0x83, 0x84, 0x86, 0x41, 1, b'h'];
 
+/// The requests with these numbers, each followed by its reset.
+fn given_up(numbers: std::ops::Range<u32>) -> Vec<u8> {
+    let one = |stream| [frame(1, 4, stream, HEAD), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
+    numbers.flat_map(|number| one(2 * number + 1)).collect()
+}
+
 /// Sends the preface and then what `flood` makes of ever higher numbers, until the server ends it.
 /// Returns the error code of its GOAWAY, if one arrived.
 async fn flooded(member: &Member, flood: impl Fn(u32) -> Vec<u8>) -> Option<u32> {
@@ -90,7 +96,6 @@ async fn a_flood_ends_its_own_connection_and_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(config(dir.path())).await.unwrap();
     let mut healthy = Client::connect(member.client_urls(), None).await.unwrap();
-    let stream = |number: u32| 2 * number + 1;
     let many = |bytes: Vec<u8>| move |_: u32| bytes.repeat(1_000);
     type Flood = Box<dyn Fn(u32) -> Vec<u8>>;
     let floods: Vec<(&str, Flood)> = vec![
@@ -98,13 +103,7 @@ async fn a_flood_ends_its_own_connection_and_no_other() {
         ("settings", Box::new(many(frame(4, 0, 0, &[])))),
         ("unknown frames", Box::new(many(frame(77, 0, 0, b"x")))),
         // Each request is given up as soon as it was made.
-        (
-            "rapid reset",
-            Box::new(move |number| {
-                let stream = stream(number);
-                [frame(1, 4, stream, HEAD), frame(3, 0, stream, &[0, 0, 0, 8])].concat()
-            }),
-        ),
+        ("rapid reset", Box::new(|number| given_up(1_000 * number..1_000 * (number + 1)))),
         // A header block that never ends.
         (
             "continuation",
@@ -127,6 +126,24 @@ async fn a_flood_ends_its_own_connection_and_no_other() {
         assert!(code.is_none_or(|code| code == ENHANCE_YOUR_CALM), "{what}: {code:?}");
         healthy.put(what, "still here", None).await.unwrap();
     }
+    member.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_gives_up_its_calls_at_once_keeps_its_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(config(dir.path())).await.unwrap();
+    let mut stream = TcpStream::connect(member.client_addrs()[0]).await.unwrap();
+    let (ping, pong) = (frame(6, 0, 0, &[7; 8]), frame(6, 1, 0, &[7; 8]));
+    let sent = [PREFACE, &frame(4, 0, 0, &[]), &given_up(0..100), &ping].concat();
+    stream.write_all(&sent).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.windows(pong.len()).any(|bytes| bytes == pong) {
+        let read = tokio::time::timeout(LIMIT, stream.read_buf(&mut answer)).await.unwrap();
+        assert!(read.unwrap() > 0, "closed with {:?}", goaway(&answer));
+    }
+    assert_eq!(goaway(&answer), None);
+    drop(stream);
     member.shutdown().await;
 }
 
