@@ -25,6 +25,9 @@ pub(crate) fn read<T: DeserializeOwned>(
     kind: &str,
 ) -> Result<T, BadConfiguration> {
     let text = kijabi_common::config_text::read(path).map_err(|error| bad(path, &error))?;
+    if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+        return Err(bad(path, &"the file is empty"));
+    }
     parse(text.as_bytes(), group, versions, kind).map_err(|why| bad(path, &why))
 }
 

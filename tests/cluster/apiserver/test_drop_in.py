@@ -190,9 +190,10 @@ def test_clusters_start_from_a_saved_one(tmp_path):
         assert done.returncode and not done.stdout and file in line and why in line
 
 
-def test_a_repeated_key_in_a_configuration_file_ends_the_start(servers):
+@pytest.mark.parametrize("why", ["plugins", "empty"])
+def test_a_repeated_key_or_an_empty_configuration_file_ends_the_start(servers, why):
     head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\n"
-    file = servers.file("admission.yaml", head + "plugins: []\n" * 2)
+    file = servers.file("admission.yaml", head + "plugins: []\n" * 2 if why == "plugins" else "")
     flags = [
         f"--cert-dir={servers.directory}/pki",
         f"--secure-port={free_port()}",
@@ -203,7 +204,7 @@ def test_a_repeated_key_in_a_configuration_file_ends_the_start(servers):
         ["kijabi", "--log=error", "apiserver", *flags], capture_output=True, text=True, timeout=120
     )
     (line,) = done.stderr.splitlines()
-    assert done.returncode == 1 and file in line and "plugins" in line
+    assert done.returncode == 1 and file in line and why in line
 
 
 def test_runtime_config_turns_apis_off(servers):
