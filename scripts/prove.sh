@@ -16,7 +16,7 @@ KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE
     cargo test -p kijabi-server --test it --locked -- membership_sequences
 cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocapture
 # What operators do to machines, with power cuts; then every file damaged and every command cut off.
-scripts/cluster-tests.sh tool life --jobs "$((2 * $(nproc)))" \
+scripts/cluster-tests.sh tool life --jobs "$(nproc)" \
     "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-200}))"
 KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh life operations
 # All recorded answers of the kubelet and the controller manager; extreme objects; a hostile tenant; odd hosts.

@@ -135,6 +135,8 @@ class Machine:
         """Stops kijabi as its unit would. Pods keep running."""
         self.run("kill $(cat $KIJABI_DATA/kijabi.pid) || true")
         eventually(lambda: not self.is_running(), f"kijabi's end on {self}")
+        # A process that ends loses its command line before its locks.
+        self.run("test ! -e $KIJABI_DATA/machine.lock || flock $KIJABI_DATA/machine.lock true")
 
     def restart(self):
         self.stop()

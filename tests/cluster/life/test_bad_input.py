@@ -53,16 +53,17 @@ def test_damaged_files_are_named_and_reset_works(cluster, role):
 
         def outcome():
             log = machine.log.read_bytes()[logged:].decode()
+            if complaint(log, file):
+                return "named"
             if "containerd runs" in log:
-                return "rebuilt"
-            return "kijabi: " in log and ("named" if complaint(log, file) else log)
+                return "rebuilt" if path.exists() and path.stat().st_size else "still lost"
+            return "kijabi: " in log and log
 
         if (found := eventually(outcome, f"{file} {kind}")) not in ("rebuilt", "named"):
             silent.append((file, kind, found))
         machine.stop()
         assert others == {it: machine.file(it).read_bytes() for it in others}, (file, kind)
-        # The key of front-proxy-ca may be kept elsewhere, so a start does not miss it.
-        if found != "rebuilt" or not path.exists():
+        if found != "rebuilt":
             path.write_bytes(content)
     assert not silent
     machine.start()

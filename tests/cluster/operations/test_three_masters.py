@@ -1,9 +1,11 @@
 """The floating address, rotations, new addresses and the size of logs, on three masters and a worker."""
 
+import contextlib
 import os
 import time
 
 import pytest
+import requests
 
 from harness import ApiError, eventually, pod
 from harness.private_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab, writing
@@ -11,6 +13,8 @@ from harness.private_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab,
 pytestmark = pytest.mark.skipif("KIJABI_OPERATIONS" not in os.environ, reason="takes minutes")
 
 FLOATING = "192.168.1.9"
+# Well below the 15 s of a Lease that nobody gives back.
+GAP_SECONDS = 10
 LOG_BYTES_AN_HOUR = 1_000_000
 
 
@@ -26,6 +30,20 @@ def lab():
 
 def holders(lab):
     return [name for name in MASTERS if f"{FLOATING}/32" in lab.on(name, "ip address")]
+
+
+def holder(lab):
+    return eventually(lambda: len(found := holders(lab)) == 1 and found[0], "one holder of the address")
+
+
+@contextlib.contextmanager
+def away(lab, machine, leave, come_back):
+    """The machine is back for the next test, whatever happens."""
+    lab.control(leave, machine)
+    try:
+        yield
+    finally:
+        lab.control(come_back, machine)
 
 
 def longest_gap(rounds):
@@ -48,14 +66,11 @@ def test_the_cas_are_rotated_and_a_worker_that_was_away_follows(lab):
 
     files = ["ca.crt", "etcd/ca.crt", "front-proxy-ca.crt"]
     before, old = {file: bundles(file) for file in files}, lab.admin()
-    lab.control("cut", WORKER)
-    with writing(old) as rounds:
-        lab.cut_off(FIRST, "certs rotate-ca", after="m-k8s has certificates of the new CA")
-        lab.kijabi(MASTERS[1], "certs rotate-ca")
-    print(f"longest time without a write: {longest_gap(rounds):.1f} s")
-    assert longest_gap(rounds) < 15
-    assert WORKER in lab.kijabi(FIRST, "certs rotate-ca --finish", check=False)
-    lab.control("mend", WORKER)
+    with away(lab, WORKER, "cut", "mend"):
+        with writing(old) as rounds:
+            lab.cut_off(FIRST, "certs rotate-ca", after="m-k8s has certificates of the new CA")
+            lab.kijabi(MASTERS[1], "certs rotate-ca")
+        assert WORKER in lab.kijabi(FIRST, "certs rotate-ca --finish", check=False)
     new = lab.admin()
     new.nodes.wait(WORKER, lambda node: node["metadata"]["annotations"]["kijabi.io/ca"])
     lab.cut_off(FIRST, "certs rotate-ca --finish", after="m-k8s trusts only the new CA")
@@ -74,6 +89,22 @@ def test_the_cas_are_rotated_and_a_worker_that_was_away_follows(lab):
     trusted = new.within("kube-system").configmaps.get("extension-apiserver-authentication")["data"]
     assert before["ca.crt"].pop() not in trusted["client-ca-file"] and bundle in trusted["client-ca-file"]
     lab.healthy(FIRST)
+    print(f"longest time without a write: {longest_gap(rounds):.1f} s")
+    assert longest_gap(rounds) < GAP_SECONDS
+
+
+def test_the_address_is_handed_over_when_its_holder_stops(lab):
+    admin, first = lab.admin(), holder(lab)
+    # It only waits, so nothing but a reset or an orderly end tells it that the server has gone.
+    watch = admin.request("GET", "/api/v1/namespaces", params={"watch": "true"}, stream=True, timeout=30)
+    with writing(admin) as rounds:
+        lab.kijabi(first, "certs renew")
+        eventually(lambda: holder(lab) != first)
+        lab.healthy(first)
+    with watch, pytest.raises(requests.exceptions.ChunkedEncodingError, match="reset"):
+        watch.content
+    print(f"longest time without a write: {longest_gap(rounds):.1f} s")
+    assert longest_gap(rounds) < GAP_SECONDS
 
 
 def test_all_masters_move_one_after_the_other(lab):
@@ -93,15 +124,13 @@ def test_all_masters_move_one_after_the_other(lab):
 def test_a_kubeconfig_survives_the_loss_of_the_master_that_answers(lab):
     admin = lab.admin()
     assert admin.server == f"https://{FLOATING}:6443"
-    [lost] = eventually(lambda: holders(lab))
-    began = time.monotonic()
-    lab.control("halt", lost)
-    eventually(lambda: admin.request("GET", "/readyz", timeout=1), timeout=60)
-    print(f"the address has moved after {time.monotonic() - began:.1f} s")
-    assert len(holders(lab)) == 1 and holders(lab) != [lost]
-    other = holders(lab)[0]
-    assert f"{lost} is down" in lab.kijabi(other, "certs rotate-ca --timeout 1s", check=False)
-    lab.control("start", lost)
+    lost, began = holder(lab), time.monotonic()
+    with away(lab, lost, "halt", "start"):
+        eventually(lambda: admin.request("GET", "/readyz", timeout=1), timeout=60)
+        print(f"the address has moved after {time.monotonic() - began:.1f} s")
+        [other] = holders(lab)
+        assert other != lost
+        assert f"{lost} is down" in lab.kijabi(other, "certs rotate-ca --timeout 1s", check=False)
     lab.healthy(lost)
 
 
