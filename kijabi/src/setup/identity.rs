@@ -5,9 +5,11 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::backoff::Backoff;
 use kijabi_common::clock;
 use kijabi_common::metrics::Component;
 use kijabi_pki::{PublicKey, is_issued_by, write_private};
@@ -25,6 +27,8 @@ use crate::run::vitals;
 /// What a node says whose certificate the API servers do not accept.
 pub(crate) const REFUSED: &str = "the cluster refuses this node's certificate, as after a rotation of \
     its CA: run here what `kijabi token create --print-join-command` prints; its pods stay";
+
+const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(15) };
 
 /// The files of one node.
 #[derive(Clone, Debug)]
@@ -149,18 +153,26 @@ impl NodeIdentity {
     /// Asks for the certificates that are missing or near their end, through the API at `server`.
     ///
     /// A failure is an error only if the node cannot work with the certificates it has; otherwise
-    /// the next check of their expiry tries again.
+    /// the next check of their expiry tries again. A cluster that cannot answer is waited for.
     pub(crate) async fn renew(
         &self,
         settings: &Settings,
         server: SocketAddr,
     ) -> anyhow::Result<()> {
-        match self.request(settings, server, false).await {
-            Err(error) if self.can_authenticate() && self.can_serve() => {
-                tracing::warn!("cannot renew the node's certificates: {error:#}");
-                Ok(())
+        let mut failures = 0;
+        loop {
+            match self.request(settings, server, false).await {
+                Err(error) if self.can_authenticate() && self.can_serve() => {
+                    tracing::warn!("cannot renew the node's certificates: {error:#}");
+                    return Ok(());
+                }
+                Err(error) if is_passing(&error) => {
+                    tracing::warn!("waiting for the node's serving certificate: {error:#}");
+                }
+                renewed => return renewed,
             }
-            renewed => renewed,
+            tokio::time::sleep(RETRY.jittered(failures)).await;
+            failures += 1;
         }
     }
 
@@ -195,6 +207,14 @@ impl NodeIdentity {
             self.put_serving(&signed.cert_pem, &signed.key_pem, &ca_pem)?;
         }
         Ok(())
+    }
+}
+
+/// Whether the API could not be reached or could not work, as opposed to a refusal.
+fn is_passing(error: &anyhow::Error) -> bool {
+    match error.downcast_ref::<kube::Error>() {
+        Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
+        other => other.is_some(),
     }
 }
 

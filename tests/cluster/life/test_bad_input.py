@@ -76,6 +76,19 @@ def test_damaged_files_are_named_and_reset_works(cluster, role):
     assert not files(machine)
 
 
+def test_a_worker_without_its_serving_certificate_waits_for_the_cluster(cluster):
+    worker = machine_of(cluster, "worker")
+    [master] = cluster.masters
+    master.stop()
+    worker.stop()
+    damage(worker.file("node/serving.crt"), "missing")
+    worker.start()
+    eventually(lambda: "waiting for the node's serving certificate" in worker.log.read_text())
+    master.start()
+    eventually(worker.file("node/serving.crt").exists)
+    checks.check(cluster)
+
+
 def test_containerds_databases_are_named_and_made_anew(cluster):
     machine = machine_of(cluster, "master")
     databases = [file for file in files(machine) if file.endswith(".db")]
