@@ -55,6 +55,7 @@ DOCUMENTED = {
     "a StatefulSet's `maxUnavailable`": r"^\w+ sts \w+ spec.updateStrategy.rollingUpdate.maxUnavailable",
     "a Service's condition": r"^OBJECT .*lastTransitionTime=null \| .*1970-",
     "`/openapi/v3/`": r"^OBJECT path /openapi/v3/ \| =404 \| =200",
+    "an unknown key in the audit policy": r"^STRICT --audit-policy-file: an unknown key",
     "odd paths": r"\| 400 invalid name or namespace",
     "an empty list or map": r"^OBJECT .* \| \S+=null \| \S+=\[\]$|^(LAX|OBJECT|MANAGED) [^|]*(=\[\]|=\{\}|caBundle=\"\"|managedFields: \[\]\}*) \| "
     r"(422 .*(cannot be set|may not be set for Res|at least one Policy|is immutable when)|.metadata.generation=2|.metadata.managedFields=<absent>|=\[\"m \"\])",
