@@ -101,7 +101,7 @@ fn is_decode_error(error: &Error) -> bool {
     }
 }
 
-fn decode<K: DeserializeOwned>(name: &str, (identity, text): Text) -> Decoded<K> {
+fn decode<K: DeserializeOwned>(name: &str, Text(identity, text): Text) -> Decoded<K> {
     serde_json::from_str(&text).map_err(|error| {
         metrics::undecodable(name);
         let (namespace, object) = (identity.namespace.as_deref(), identity.name.as_deref());
@@ -110,23 +110,20 @@ fn decode<K: DeserializeOwned>(name: &str, (identity, text): Text) -> Decoded<K>
     })
 }
 
-/// An object's identity and its JSON.
-type Text = (ObjectMeta, String);
+/// Any object's identity and its JSON.
+#[derive(Clone, Debug)]
+struct Text(ObjectMeta, String);
 
 fn untyped<const METADATA_ONLY: bool>(
     client: Client,
     url: &str,
     config: watcher::Config,
 ) -> BoxStream<'static, Result<Event<Text>, Error>> {
-    let api = Api::<Untyped<METADATA_ONLY>>::all_with(client, &url.to_owned());
+    let api = Api::<AtPath<Text, METADATA_ONLY>>::all_with(client, &url.to_owned());
     watcher::watcher(api, config).map_ok(|event| map(event, |object| object.0)).boxed()
 }
 
-/// Any object, at a URL that is known already.
-#[derive(Clone, Debug)]
-struct Untyped<const METADATA_ONLY: bool>(Text);
-
-impl<'de, const METADATA_ONLY: bool> Deserialize<'de> for Untyped<METADATA_ONLY> {
+impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = Value::deserialize(deserializer)?;
         let field = |name: &str| value["metadata"][name].as_str().map(str::to_owned);
@@ -137,11 +134,37 @@ impl<'de, const METADATA_ONLY: bool> Deserialize<'de> for Untyped<METADATA_ONLY>
             resource_version: field("resourceVersion"),
             ..ObjectMeta::default()
         };
-        Ok(Self((identity, value.to_string())))
+        Ok(Self(identity, value.to_string()))
     }
 }
 
-impl<const METADATA_ONLY: bool> Resource for Untyped<METADATA_ONLY> {
+impl AsRef<ObjectMeta> for Text {
+    fn as_ref(&self) -> &ObjectMeta {
+        &self.0
+    }
+}
+
+impl AsMut<ObjectMeta> for Text {
+    fn as_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.0
+    }
+}
+
+/// An object of any kind, decoded as `T`, in a collection whose URL path is known already.
+#[derive(Clone, Debug)]
+pub struct AtPath<T, const METADATA_ONLY: bool = false>(pub T);
+
+impl<'de, T: Deserialize<'de>, const METADATA_ONLY: bool> Deserialize<'de>
+    for AtPath<T, METADATA_ONLY>
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(deserializer).map(Self)
+    }
+}
+
+impl<T: AsRef<ObjectMeta> + AsMut<ObjectMeta>, const METADATA_ONLY: bool> Resource
+    for AtPath<T, METADATA_ONLY>
+{
     /// The URL path of the collection; kind, group and version are not needed to list and watch.
     type DynamicType = String;
     type Scope = DynamicResourceScope;
@@ -171,11 +194,11 @@ impl<const METADATA_ONLY: bool> Resource for Untyped<METADATA_ONLY> {
     }
 
     fn meta(&self) -> &ObjectMeta {
-        &self.0.0
+        self.0.as_ref()
     }
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.0.0
+        self.0.as_mut()
     }
 }
 

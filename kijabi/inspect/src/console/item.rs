@@ -1,13 +1,11 @@
 //! A pod, workload or node reduced to its row, so that 10,000 of them are read quickly and kept cheaply.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use kijabi_model::well_known::CONTROL_PLANE;
 use kube::api::ObjectMeta;
-use kube::core::DynamicResourceScope;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -162,36 +160,14 @@ impl Item {
     }
 }
 
-impl kube::Resource for Item {
-    /// The path of the collection.
-    type DynamicType = String;
-    type Scope = DynamicResourceScope;
-
-    fn kind(_: &String) -> Cow<'_, str> {
-        Cow::default()
-    }
-
-    fn group(_: &String) -> Cow<'_, str> {
-        Cow::default()
-    }
-
-    fn version(_: &String) -> Cow<'_, str> {
-        Cow::default()
-    }
-
-    fn plural(path: &String) -> Cow<'_, str> {
-        path.rsplit('/').next().unwrap_or_default().into()
-    }
-
-    fn url_path(path: &String, _: Option<&str>) -> String {
-        path.clone()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
+impl AsRef<ObjectMeta> for Item {
+    fn as_ref(&self) -> &ObjectMeta {
         &self.identity
     }
+}
 
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
+impl AsMut<ObjectMeta> for Item {
+    fn as_mut(&mut self) -> &mut ObjectMeta {
         &mut self.identity
     }
 }

@@ -7,7 +7,9 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use kijabi_client::Key;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_client::watch::AtPath;
+use kijabi_common::supervisor::Owner;
+use kijabi_common::tasks::Shutdown;
 use kube::Api;
 use kube::runtime::watcher::{self, Event};
 use parking_lot::Mutex;
@@ -67,7 +69,8 @@ impl Lists {
         let entry = known.and_then(|index| present.remove(index)).unwrap_or_else(|| {
             let ((sender, receiver), stop) = (watch::channel(None), Shutdown::new());
             let api = Api::all_with(session.client.clone(), &path.to_owned());
-            tasks::spawn_until("console-watch", stop.clone(), keep(api, sender));
+            let start = move || keep(api.clone(), sender.clone());
+            Owner::new("console").spawn_until("console-watch", &stop, start);
             (path.to_owned(), receiver, stop)
         });
         let table = entry.1.clone();
@@ -81,16 +84,16 @@ impl Lists {
     }
 }
 
-async fn keep(api: Api<Item>, table: watch::Sender<Table>) {
+async fn keep(api: Api<AtPath<Item>>, table: watch::Sender<Table>) {
     let mut events = kijabi_client::watch::events("console", api, watcher::Config::default());
     let mut listed = BTreeMap::new();
     while let Some(event) = events.next().await {
         match event {
             Event::Init => listed.clear(),
-            Event::InitApply(Ok(item)) => _ = listed.insert(Key::of(&item), Arc::new(item)),
+            Event::InitApply(Ok(item)) => _ = listed.insert(Key::of(&item), Arc::new(item.0)),
             Event::InitDone => _ = table.send_replace(Some(std::mem::take(&mut listed))),
             Event::Apply(Ok(item)) => table.send_modify(|table| {
-                table.get_or_insert_default().insert(Key::of(&item), Arc::new(item));
+                table.get_or_insert_default().insert(Key::of(&item), Arc::new(item.0));
             }),
             Event::Delete(Ok(item)) => table.send_modify(|table| {
                 table.get_or_insert_default().remove(&Key::of(&item));
