@@ -168,6 +168,8 @@ pub(crate) fn cadvisor(sample: &Sample, transfers: &Transfers, cpus: i64) -> Str
         }
     }
     pressure(&mut text, &groups, at);
+    // These were read for this scrape, while the sample may be some seconds old.
+    let now = kijabi_common::clock::wall_ms() as i64;
     for (index, what) in ["reads", "writes", "reads_bytes", "writes_bytes"].into_iter().enumerate()
     {
         let name = format!("container_fs_{what}_total");
@@ -176,7 +178,7 @@ pub(crate) fn cadvisor(sample: &Sample, transfers: &Transfers, cpus: i64) -> Str
             let [_, (_, group), ..] = labels;
             for (device, counts) in transfers.get(*group).into_iter().flatten() {
                 let labels = [&[("device", device.as_str())], &labels[..]].concat();
-                text.line(&name, &labels, counts[index] as f64, at);
+                text.line(&name, &labels, counts[index] as f64, now);
             }
         }
     }
