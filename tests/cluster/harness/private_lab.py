@@ -89,12 +89,13 @@ def _enter(namespace):
 
 
 @contextlib.contextmanager
-def private_lab(suffix, masters, *flags):
-    """Runs masters and one worker. Meanwhile this thread is a host on their LAN, as a laptop would be."""
+def private_lab(suffix, masters, *flags, workers=1):
+    """Runs masters and workers. Meanwhile this thread is a host on their LAN, as a laptop would be."""
     lab = Lab(os.environ["KIJABI_LAB"] + suffix)
     try:
-        lab.control("up", "--masters", str(masters), "--workers", "1", "--", *flags)
-        images.load(lab.data(WORKER) / "agent", f"docker.io/library/{IMAGE}")
+        lab.control("up", "--masters", str(masters), "--workers", str(workers), "--", *flags)
+        if workers:
+            images.load(lab.data(WORKER) / "agent", f"docker.io/library/{IMAGE}")
         with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{lab.name}-lan") as lan:
             _enter(lan)
             try:
