@@ -49,11 +49,14 @@ class Message(collections.defaultdict):
 
 
 class NodePlugin(grpc.GenericRpcHandler):
-    """`calls` has the last request of each method; the methods in `failing` return an error."""
+    """`calls` has the last request of each method; the methods in `failing` return an error, and
+    those in `hanging` do not answer.
+    """
 
     def __init__(self, driver, node):
         self.driver, self.node = driver, node
         self.calls, self.failing, self.staged, self.published = {}, set(), set(), {}
+        self.hanging = set()
         self.server = grpc.server(ThreadPoolExecutor(1), [self])
         self.server.add_insecure_port(
             f"unix:{lab.kubelet_directory(node)}/plugins_registry/{driver.name}.sock"
@@ -65,6 +68,8 @@ class NodePlugin(grpc.GenericRpcHandler):
 
         def handle(data, context):
             self.calls[method] = request = Message(data)
+            if method in self.hanging:
+                self.driver.stopped.wait()
             if method in self.failing:
                 context.abort(grpc.StatusCode.INTERNAL, "injected failure")
             try:
@@ -124,7 +129,7 @@ class NodePlugin(grpc.GenericRpcHandler):
 class Driver:
     """`violations` lists what the cluster did out of order. Volume handles are the volumes' names."""
 
-    def __init__(self, api, directory):
+    def __init__(self, api, directory, nodes=lab.WORKERS):
         self.api, self.name, self.directory = api, api.namespace, Path(directory)
         self.violations, self.stopped = [], threading.Event()
         spec = {
@@ -133,7 +138,7 @@ class Driver:
             "volumeLifecycleModes": ["Persistent", "Ephemeral"],
         }
         api.csidrivers.create({"metadata": {"name": self.name}, "spec": spec})
-        self.nodes = {node: NodePlugin(self, node) for node in lab.WORKERS}
+        self.nodes = {node: NodePlugin(self, node) for node in nodes}
         self.attacher = threading.Thread(target=self._attach, daemon=True)
         self.attacher.start()
 

@@ -9,6 +9,7 @@ import http.client
 import os
 import re
 import resource
+import shutil
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from harness import IMAGE, Api, container, eventually, images, lab, network, pod
+from harness import IMAGE, Api, container, crds, eventually, images, lab, network, pod, storage
+from harness.csi import Driver
 from harness.objects import rejected
 from harness.workloads import set_template, wait_event, wait_pods, wait_status, workload
 from node import test_hostile as on_a_node
@@ -131,6 +133,34 @@ def greedy_volumes(tenant):
     wait_event(tenant, "copying", "FailedMount")
 
 
+def whole_disk(tenant):
+    tenant.persistentvolumeclaims.create(storage.claim("disk", f"{shutil.disk_usage(lab.data(WORKER)).free}"))
+    tenant.pods.create(storage.mounting("reserving", {"disk": "disk"}, **ON_WORKER))
+    storage.wait_event(tenant, "has no room for a volume")
+
+
+def empty_dry_run(tenant):
+    with rejected(422):
+        tenant.request("POST", tenant.configmaps.path() + "?dryRun=", json={"metadata": {"name": "dry"}})
+    assert "dry" not in tenant.configmaps.names()
+
+
+def many_definitions(admin):
+    """Each is a watch of the garbage collector."""
+    for number in range(899):
+        admin.customresourcedefinitions.create(crds.definition(admin, f"Kind{number}", "many.example.com"))
+    crds.install(admin, crds.definition(admin, "Last", "many.example.com"))
+
+
+def hung_driver(tenant, driver):
+    """A pod is deleted by force, and the driver never gives its volume back."""
+    plugin = driver.nodes[WORKER]
+    tenant.start(storage.mounting("held", {"data": {"csi": {"driver": driver.name}}}, **ON_WORKER))
+    plugin.hanging.add("NodeUnpublishVolume")
+    tenant.pods.delete("held", {"gracePeriodSeconds": 0})
+    eventually(lambda: "NodeUnpublishVolume" in plugin.calls)
+
+
 def others_ports_and_hosts(tenant):
     ports = [{"name": f"p{port}", "port": port} for port in (6443, 2379, 2380, 10250)]
     network.expose(tenant, "closing", selector=None, ports=ports, externalIPs=[MASTER_IP, WORKER_IP])
@@ -199,16 +229,36 @@ def peak_mib(machine):
     )
 
 
-def scenario(directory):
+def crash_control_plane(admin):
+    """It comes back with a typo in its agent's settings, which must not stop the other roles."""
+    process, settings = Path("/proc", lab.agent_pid(lab.MASTER)), lab.data(lab.MASTER) / "agent/config.yaml"
+    with lab.agent_down(lab.MASTER, signal.SIGKILL):
+        # With thousands of sockets to close, it holds its lock for a moment after its program is gone.
+        eventually(
+            lambda: (
+                not process.exists()
+                or re.search(r"zombie.*Threads:\s+1\n", (process / "status").read_text(), re.S)
+            )
+        )
+        settings.write_text("maxPods: [")
+    eventually(lambda: 'kijabi_role_up{role="agent"} 0' in admin.request("GET", "/metrics").text)
+    admin.new_namespace()
+    settings.unlink()
+
+
+def scenario(directory, stack):
     admin = Api(lab.data(lab.MASTER).parent / "admin.conf")
+    driver = stack.enter_context(contextlib.closing(Driver(admin.new_namespace(), directory, [WORKER])))
     bystander, tenant = Bystander(admin.new_namespace()), new_tenant(admin)
     in_the_control_plane.test_huge_quantities_are_unschedulable_and_stop_nobody(tenant)
-    abuses = [unreadable_times, greedy_volumes, others_ports_and_hosts, unconfined]
+    abuses = [unreadable_times, greedy_volumes, others_ports_and_hosts, unconfined, whole_disk, empty_dry_run]
     abuses += [
         on_a_node.test_references_cannot_fill_the_agents_memory,
         on_a_node.test_ports_times_addresses_cannot_fill_the_agents_memory,
         on_a_node.test_peers_times_ports_cannot_hold_up_other_policies,
         lambda _: rogue_node(admin, directory),
+        lambda _: many_definitions(admin),
+        lambda tenant: hung_driver(tenant, driver),
     ]
     with ThreadPoolExecutor(len(abuses)) as threads:
         bystander.begin_rollout()
@@ -220,15 +270,7 @@ def scenario(directory):
         bystander.check()
         peaks = [peak_mib(lab.MASTER)]
         bystander.begin_rollout()
-        process = Path("/proc", lab.agent_pid(lab.MASTER))
-        with lab.agent_down(lab.MASTER, signal.SIGKILL):
-            # With thousands of sockets to close, it holds its lock for a moment after its program is gone.
-            eventually(
-                lambda: (
-                    not process.exists()
-                    or re.search(r"zombie.*Threads:\s+1\n", (process / "status").read_text(), re.S)
-                )
-            )
+        crash_control_plane(admin)
     eventually(lambda: admin.request("GET", "/readyz") and tenant.logs("confined") == "line\n")
     with held_connections(tenant):
         bystander.check()
@@ -252,5 +294,5 @@ def scenario(directory):
 
 @pytest.mark.timeout(900)
 def test_nobody_stops_the_rest(own_lab, tmp_path):
-    with network.namespace_thread(lab.MASTER) as on_master:
-        on_master(scenario, tmp_path)
+    with network.namespace_thread(lab.MASTER) as on_master, contextlib.ExitStack() as stack:
+        on_master(scenario, tmp_path, stack)
