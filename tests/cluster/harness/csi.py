@@ -148,7 +148,7 @@ class Driver:
     def _attach(self):
         resource = self.api.volumeattachments
         while not self.stopped.wait(0.2):
-            with contextlib.suppress(ApiError):
+            with contextlib.suppress(ApiError, OSError):
                 for attachment in self.attachments():
                     name, node = attachment["metadata"]["name"], attachment["spec"]["nodeName"]
                     if "deletionTimestamp" in attachment["metadata"]:
