@@ -134,7 +134,7 @@ pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 /// How long the recorder collects changes for one write of the history.
 pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
 /// Bytes of objects after which it writes at once.
-pub const HISTORY_BATCH_BYTES: usize = 1 << 20;
+pub const HISTORY_BATCH_BYTES: usize = 256 << 10;
 /// How often it drops old changes and notes how far it is, in milliseconds.
 pub const HISTORY_UPKEEP_MS: u64 = 60_000;
 /// How long it waits after a failure.

@@ -3,7 +3,8 @@
 //! `cargo run --release -p kijabi-history --example history_figures -- POD.json CHANGES`
 //!
 //! The file is one pod, as `kubectl get --raw` prints it. Each of 10,000 copies of it, a thousand in a
-//! namespace, is changed in turn: a label, and the time of one of its managers.
+//! namespace, is changed in turn: a label, and the time of one of its managers. A pod's turn has more
+//! changes in a larger history, which makes the filling cheaper.
 #![expect(clippy::print_stdout, clippy::disallowed_types, reason = "a benchmark")]
 
 use std::time::{Duration, Instant};
@@ -43,8 +44,9 @@ fn fill(history: &History, pod: &str, changes: u64) -> Result<Duration, Error> {
     let (user, client) = ("system:serviceaccount:team:deployer".into(), "kubectl/v1.36.0".into());
     let author = Author { user, client, verb: "patch".into(), ..Author::default() };
     let (mut batch, mut took) = (history.batch(), Duration::ZERO);
+    let turn = changes.div_ceil(PODS * 20);
     for number in 0..changes {
-        let id = id(scattered(number) % PODS);
+        let id = id(scattered(number / turn) % PODS);
         let label = format!(r#""labels":{{"pod":"{}","build":"{:x}","#, id.name, scattered(number));
         let object = pod.replacen(r#""labels":{"#, &label, 1);
         let object = object.replacen(r#""time":""#, &format!(r#""time":"{number}"#), 1);

@@ -168,6 +168,9 @@ pub(crate) fn options() -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(2);
+    options.set_writable_file_max_buffer_size(256 << 10);
+    // Each merge of these small files rewrites the latest states of all objects that have changed lately.
+    options.set_level_zero_file_num_compaction_trigger(10);
     options.set_target_file_size_base(16 << 20);
     options.set_max_bytes_for_level_base(16 << 20);
     options.set_max_open_files(128);

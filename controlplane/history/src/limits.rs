@@ -21,6 +21,6 @@ pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes in one write of an import.
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
 /// One of the database's two write buffers.
-pub const WRITE_BUFFER_BYTES: usize = 4 << 20;
+pub const WRITE_BUFFER_BYTES: usize = 3 << 20;
 /// Its cache of blocks, indexes included.
-pub const BLOCK_CACHE_BYTES: usize = 6 << 20;
+pub const BLOCK_CACHE_BYTES: usize = 4 << 20;
