@@ -197,6 +197,8 @@ def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure
     assert f"The node was low on resource: {resource}." in evicted["status"]["message"]
     assert condition(evicted, "DisruptionTarget")["reason"] == "TerminationByKubelet"
     solo.nodes.wait_condition(NAME, pressure)
+    metrics = solo.request("GET", f"/api/v1/nodes/{NAME}/proxy/metrics").text
+    assert f'kubelet_evictions{{eviction_signal="{signal}"}} 1\n' in metrics
 
 
 @pytest.mark.parametrize(
