@@ -131,13 +131,15 @@ def main():
     parser.add_argument("--beside", metavar="KUBE_APISERVER")
     parser.add_argument("--count", type=int, default=2000, help="objects of each kind")
     parser.add_argument("--rounds", type=int, default=3, help="the servers take turns; medians are printed")
+    parser.add_argument("--history", action="store_true", help="the started server keeps a history")
     args = parser.parse_args()
     if bool(args.kubeconfig) != bool(args.pid):
         parser.error("--kubeconfig and --pid go together")
     ours, theirs = [], []
     for _ in range(args.rounds):
         with Servers() as servers:
-            api = Api(args.kubeconfig) if args.pid else servers.apiserver()
+            flags = [f"--history-dir={servers.directory}/history"] if args.history else []
+            api = Api(args.kubeconfig) if args.pid else servers.apiserver(*flags)
             ours.append(measure(api, args.pid or api.process.pid, args.count))
         if args.beside:
             with Servers() as servers:
