@@ -135,16 +135,19 @@ up() {
 
 halt() {
     known "$1"
-    local pids
+    local pids lock
     # New processes may appear while the old ones go.
     for _ in 1 2 3 4 5; do
         pids=$(processes "$1")
-        [ -n "$pids" ] || return 0
+        [ -n "$pids" ] || break
         # One that is gone already is as good.
         echo "$pids" | xargs -r kill -9 2>/dev/null || true
         sleep 0.1
     done
     [ -z "$(processes "$1")" ] || fail "processes of $1 are left"
+    # A process leaves its namespace's list before its last thread has ended and released this.
+    lock="$(data "$1")/machine.lock"
+    [ ! -f "$lock" ] || flock --timeout 30 "$lock" true || echo "lab: $lock is still held" >&2
 }
 
 start() {
