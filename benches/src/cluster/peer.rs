@@ -33,7 +33,7 @@ impl Roles {
              --tls-cert-file=pki/serving.crt --tls-private-key-file=pki/serving.key \
              --client-ca-file=pki/ca.crt --authorization-mode=Node,RBAC \
              --service-account-issuer=https://kubernetes.default.svc \
-             --service-account-key-file=pki/sa.key --service-account-signing-key-file=pki/sa.key \
+             --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
              --service-cluster-ip-range=10.96.0.0/16"
         );
         start("kube-apiserver", &flags)?;
@@ -58,6 +58,7 @@ impl Roles {
     fn write_pki(&self) -> anyhow::Result<()> {
         fs::create_dir(self.file("pki"))?;
         let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let tokens = KeyPair::generate()?;
         let mut ca = CertificateParams::default();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "kubernetes");
@@ -67,7 +68,8 @@ impl Roles {
             ("ca.key", ca_key.serialize_pem()),
             ("serving.crt", serving.signed_by(&key, &Issuer::from_params(&ca, &ca_key))?.pem()),
             ("serving.key", key.serialize_pem()),
-            ("sa.key", KeyPair::generate()?.serialize_pem()),
+            ("sa.key", tokens.serialize_pem()),
+            ("sa.pub", tokens.public_key_pem()),
         ] {
             fs::write(self.file("pki").join(name), pem)?;
         }
