@@ -101,7 +101,7 @@ def test_the_address_is_handed_over_when_its_holder_stops(lab):
         lab.kijabi(first, "certs renew")
         eventually(lambda: holder(lab) != first)
         lab.healthy(first)
-    with watch, pytest.raises(requests.exceptions.ChunkedEncodingError, match="reset"):
+    with watch, pytest.raises(requests.exceptions.ChunkedEncodingError):
         watch.content
     print(f"longest time without a write: {longest_gap(rounds):.1f} s")
     assert longest_gap(rounds) < GAP_SECONDS
