@@ -34,6 +34,25 @@ def restarted_with(api, **settings):
         api.nodes.wait(NODE, lambda node: not node["spec"].get("taints"))
 
 
+def place_dns_pod(api):
+    """Has the node hold a `coredns` pod, whose address is one of the built-in network."""
+    pods = api.within("kube-system").pods
+
+    def placed():
+        return {it["spec"].get("nodeName"): it for it in pods.list(labelSelector="k8s-app=kube-dns")}
+
+    others = [lab.MASTER, lab.WORKERS[0]]
+    try:
+        for name in others:
+            api.nodes.patch(name, {"spec": {"unschedulable": True}})
+        if NODE not in (found := placed()):
+            pods.delete(found.popitem()[1]["metadata"]["name"])
+        eventually(lambda: NODE in (now := placed()) and now[NODE]["status"].get("podIP"))
+    finally:
+        for name in others:
+            api.nodes.patch(name, {"spec": {"unschedulable": None}})
+
+
 @serial
 def test_o8_services_and_dns_work_with_another_plugin(api, tmp_path):
     ipam = {
@@ -43,6 +62,7 @@ def test_o8_services_and_dns_work_with_another_plugin(api, tmp_path):
         "routes": [{"dst": "0.0.0.0/0"}],
     }
     network = {"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "ptp", "ipam": ipam}]}
+    place_dns_pod(api)
     with restarted_with(api, cni={"conf-dir": str(tmp_path), "bin-dir": "/usr/lib/cni"}):
         api.nodes.wait_condition(NODE, "Ready", "False")
         # Node ports are forwarded before the node has ever had a pod.

@@ -135,10 +135,11 @@ impl Proxy {
         }
     }
 
-    /// A node's pod range, unless it has another CNI plugin.
-    fn built_in_range(&self, node: &str) -> Option<Ipv4Net> {
-        let node = self.directory.nodes.get(&Key::new("", node))?;
-        node.backend().and(node.pod_range())
+    /// A node's pod range, unless it is another node and has another CNI plugin. A `coredns` pod of this
+    /// node keeps its address of the built-in network after a change of plugin.
+    fn built_in_range(&self, name: &str) -> Option<Ipv4Net> {
+        let node = self.directory.nodes.get(&Key::new("", name))?;
+        node.pod_range().filter(|_| node.backend().is_some() || name == self.node)
     }
 
     async fn keep_table(&mut self, ready: oneshot::Sender<()>, shutdown: &Shutdown) {
