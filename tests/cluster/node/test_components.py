@@ -1,6 +1,7 @@
 """The parts of the kijabi process that are listed as pods in kube-system."""
 
 import signal
+import time
 
 import pytest
 
@@ -105,6 +106,9 @@ def test_restarting_the_proxy_restores_its_rules(api, system):
 def test_a_restart_of_the_agent_is_counted(system):
     before, pid = proxy_pod(system), lab.agent_pid(W1)
     name, restarts = before["metadata"]["name"], container_status(before, "kube-proxy")["restartCount"]
+    # The agent tells runs apart by their start, which the API keeps in whole seconds.
+    started = container_status(before, "kube-proxy")["state"]["running"]["startedAt"]
+    eventually(lambda: time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()) > started)
     with lab.agent_down(W1, signal.SIGKILL):
         pass
     system.pods.wait(name, lambda it: container_status(it, "kube-proxy")["restartCount"] == restarts + 1)
