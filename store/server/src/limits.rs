@@ -1,6 +1,8 @@
 //! The bounds of a member that are nobody else's; the store's common ones are in
 //! `kijabi_base::limits`.
 
+use std::time::Duration;
+
 /// Bytes of requests that wait for the batcher; more are refused with `too many requests`.
 pub(crate) const PROPOSAL_QUEUE_BYTES_MAX: usize = 256 << 20;
 /// Bytes written to the Raft log after which the state is made durable and the log cut, however
@@ -77,3 +79,5 @@ pub(crate) const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 pub(crate) const VOTER_LAG_ENTRIES_MAX: u64 = 500;
 /// Election timeouts that a leader waits for the one it hands over to.
 pub(crate) const LEADER_TRANSFER_TIMEOUTS_MAX: u32 = 2;
+/// How long a member that stops waits for the last of its tasks to let go of the state.
+pub(crate) const STATE_CLOSE_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -10,6 +10,8 @@ mod options;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kijabi_base::limits;
@@ -30,6 +32,8 @@ pub struct State {
     cache: Cache,
     /// Whether there are, or may be, large records apart from their heads.
     has_large: AtomicBool,
+    /// Those who wait in [`State::close`]. After `db`, so that it is dropped after it.
+    closers: parking_lot::Mutex<Vec<mpsc::Sender<()>>>,
 }
 
 /// What [`State::scan_all`] calls with each table, key and value.
@@ -89,7 +93,8 @@ impl State {
         };
         let db = db.map_err(failed)?;
         let has_large = AtomicBool::new(false);
-        let mut state = Self { db, path: path.to_owned(), cache, has_large };
+        let closers = parking_lot::Mutex::default();
+        let mut state = Self { db, path: path.to_owned(), cache, has_large, closers };
         state.has_large = state.has_any(large::LARGE)?.into();
         Ok(state)
     }
@@ -120,6 +125,15 @@ impl State {
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(true);
         self.db.flush_cfs_opt(&families, &options).map_err(failed)
+    }
+
+    /// Waits until all other owners have dropped the state and its files are closed, so that this
+    /// process can open them again. False if that takes longer than `limit`.
+    pub fn close(self: Arc<Self>, limit: Duration) -> bool {
+        let (closer, closed) = mpsc::channel();
+        self.closers.lock().push(closer);
+        drop(self);
+        closed.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Disconnected)
     }
 
     /// Bytes that the files take. What is not yet in files is not counted: the memory for it is set
@@ -383,96 +397,4 @@ impl StateReader for State {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn batch(pairs: &[(&str, &str)]) -> StateBatch {
-        let mut batch = StateBatch::default();
-        for (key, value) in pairs {
-            batch.put(Table::Key, key.as_bytes(), Bytes::copy_from_slice(value.as_bytes()));
-        }
-        batch
-    }
-
-    fn scanned(state: &State, from: &str, to: Option<&str>) -> Vec<String> {
-        let mut keys = Vec::new();
-        let mut visit = |key: &[u8], value: &[u8]| {
-            keys.push(format!(
-                "{}={}",
-                String::from_utf8_lossy(key),
-                String::from_utf8_lossy(value)
-            ));
-            ControlFlow::Continue(())
-        };
-        state.scan(Table::Key, from.as_bytes(), to.map(str::as_bytes), &mut visit).unwrap();
-        keys
-    }
-
-    #[test]
-    fn what_was_read_once_does_not_stay_in_memory() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = State::open(folder.path()).unwrap();
-        for key in 0..200 {
-            state.write(&batch(&[(&format!("{key:03}"), &"x".repeat(3_000))])).unwrap();
-        }
-        state.flush().unwrap();
-        assert_eq!(scanned(&state, "", None).len(), 200);
-        let read = state.cached_bytes();
-        assert!(read > 500_000, "{read}");
-        for _ in 0..10 {
-            state.forget_cold_blocks();
-        }
-        assert!(state.cached_bytes() < read / 4, "{} of {read}", state.cached_bytes());
-        assert_eq!(scanned(&state, "", None).len(), 200);
-    }
-
-    #[test]
-    fn a_batch_is_visible_at_once_and_durable_after_a_flush() {
-        let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
-        state.write(&batch(&[("a", "1"), ("b", "2"), ("c", "3")])).unwrap();
-        assert_eq!(scanned(&state, "a", Some("c")), ["a=1", "b=2"]);
-        assert_eq!(state.get(Table::Key, b"c").unwrap().as_deref(), Some(&b"3"[..]));
-        assert_eq!(state.get(Table::Meta, b"c").unwrap(), None);
-        let keys = ["c", "x", "a"].map(|key| (key.into(), false));
-        let mut found = Vec::new();
-        state.visit_records(&keys, &mut |record| found.push(record.is_some())).unwrap();
-        assert_eq!(found, [true, false, true]);
-        state.flush().unwrap();
-        let mut deletion = StateBatch::default();
-        deletion.delete(Table::Key, b"a".to_vec());
-        state.write(&deletion).unwrap();
-        assert_eq!(scanned(&state, "", None), ["b=2", "c=3"]);
-        assert!(state.size().unwrap() > 0);
-    }
-
-    #[test]
-    fn a_view_still_has_what_is_removed_meanwhile() {
-        let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
-        state.write(&batch(&[("a", "1"), ("b", "2")])).unwrap();
-        state.with_view(&mut |view| {
-            let mut deletion = StateBatch::default();
-            deletion.delete(Table::Key, b"a".to_vec());
-            state.write(&deletion).unwrap();
-            state.write(&batch(&[("b", "3")])).unwrap();
-            state.compact_files();
-            let found = ["a", "b"].map(|key| view.get(Table::Key, key.as_bytes()).unwrap());
-            assert_eq!(found, [Some("1".into()), Some("2".into())]);
-        });
-        assert_eq!(scanned(&state, "", None), ["b=3"]);
-    }
-
-    #[test]
-    fn a_checkpoint_keeps_the_state_of_its_moment() {
-        let dir = tempfile::tempdir().unwrap();
-        let state = State::open(&dir.path().join("state")).unwrap();
-        state.write(&batch(&[("a", "1")])).unwrap();
-        let to = dir.path().join("checkpoint");
-        state.checkpoint(&to).unwrap();
-        state.write(&batch(&[("a", "2")])).unwrap();
-        let then = State::open(&to).unwrap();
-        assert_eq!(scanned(&then, "", None), ["a=1"]);
-        assert_eq!(scanned(&state, "", None), ["a=2"]);
-    }
-}
+mod tests;

@@ -33,6 +33,7 @@ use crate::consensus::{Applier, Raft, TypeConfig};
 use crate::crew::RunningCrew;
 use crate::error::Error;
 use crate::fatal::{Fatal, MemberError};
+use crate::limits::STATE_CLOSE_WAIT_MAX;
 use crate::logging::lines;
 use crate::ports::Ports;
 use crate::serve::{Bound, Clients, Endpoints, Grpc};
@@ -170,16 +171,22 @@ async fn stop(parts: Parts) {
     if let Err(error) = raft.shutdown().await {
         tracing::warn!(%error, "raft did not shut down cleanly");
     }
-    drop(crew);
+    drop((raft, crew));
     hashes.end().await;
     let state = applier.state();
-    match tasks::blocking(move || state.flush()).await {
+    drop((hashes, applier));
+    let flushed = Arc::clone(&state);
+    match tasks::blocking(move || flushed.flush()).await {
         Ok(Ok(())) => {}
         // Nothing is lost: the log has it all.
         Ok(Err(error)) => tracing::warn!(%error, "cannot flush the state"),
         Err(error) => tracing::warn!(%error, "cannot flush the state"),
     }
     let _ = tasks::blocking(move || wal.close()).await;
+    // Tasks that were told to end hold the state until they have.
+    if !matches!(tasks::blocking(move || state.close(STATE_CLOSE_WAIT_MAX)).await, Ok(true)) {
+        tracing::warn!("the state is still in use after the member has stopped");
+    }
     lines::closing(&config, true);
 }
 
@@ -236,6 +243,7 @@ async fn start(config: Config) -> Result<Member, Cause> {
     };
     if let Err(cause) = ready {
         shutdown.trigger();
+        drop((core, endpoints, ports));
         stop(parts).await;
         return Err(cause);
     }
