@@ -97,6 +97,7 @@ async fn rusts_etcd_client_watch() {
     let member = Member::start(Kind::Ours);
     let mut client = connect(&member).await;
     let mut stream = client.watch("foo", Some(WatchOptions::new().with_prev_key())).await.unwrap();
+    assert!(stream.message().await.unwrap().unwrap().created());
     client.put("foo", "bar", None).await.unwrap();
     client.put("foo", "bar2", None).await.unwrap();
     client.delete("foo", None).await.unwrap();

@@ -227,6 +227,9 @@ async fn a_client_that_never_reads_holds_nobody_up() {
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(everything)) };
     let mut unread = lazy.watch(std::slice::from_ref(&everything)).await.unwrap();
     let mut read = client.watch(&[everything]).await.unwrap();
+    for stream in [&mut unread, &mut read] {
+        assert!(stream.next().await.unwrap().created);
+    }
     let value = vec![b'x'; 64 << 10];
     for at in 0..400 {
         client.kv().put(put(&format!("k{}", at % 10), value.clone())).await.unwrap();

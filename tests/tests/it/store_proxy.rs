@@ -87,6 +87,13 @@ fn etcdctl(endpoint: &str, arguments: &[&str]) -> String {
     succeed(&mut command)
 }
 
+/// A watch from now on. The client's call returns before a member has created it.
+async fn created(mut client: Client, key: &str) -> WatchStream {
+    let mut watch = client.watch(key, None).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
+    watch
+}
+
 /// The next events of a watch as `key=value@revision`; one without a value was deleted.
 async fn events(stream: &mut WatchStream, count: usize) -> Vec<String> {
     let mut found = Vec::new();
@@ -168,7 +175,7 @@ async fn watchers_share_a_watch_and_each_gets_everything_once() {
     }
     let mut watchers = Vec::new();
     for _ in 0..10 {
-        watchers.push(proxy.client().await.watch("a", None).await.unwrap());
+        watchers.push(created(proxy.client().await, "a").await);
     }
     let past = WatchOptions::new().with_start_revision(3);
     let mut late = proxy.client().await.watch("a", Some(past)).await.unwrap();
@@ -238,7 +245,7 @@ async fn a_watch_and_a_lease_outlive_a_member() {
     let proxy = Proxy::start("grpc-proxy", &endpoints.join(","), &[]);
     let mut client = proxy.client().await;
     let lease = client.lease_grant(60, None).await.unwrap().id();
-    let mut watch = proxy.client().await.watch("a", None).await.unwrap();
+    let mut watch = created(proxy.client().await, "a").await;
     for killed in 0..3 {
         cluster.kill(killed);
         let value = killed.to_string();
@@ -317,8 +324,7 @@ async fn a_user_reads_no_more_than_at_a_member() {
     assert!(refused(&as_user).contains("etcdserver: permission denied"));
     let options = ConnectOptions::new().with_user("u", "u");
     let mut user = Client::connect([address], Some(options)).await.unwrap();
-    let mut watch = user.watch("public", None).await.unwrap();
-    assert!(watch.message().await.unwrap().unwrap().created());
+    let mut watch = created(user.clone(), "public").await;
     user.put("public", "1", None).await.unwrap();
     assert_eq!(events(&mut watch, 1).await.len(), 1);
     let told = match user.watch("secret", None).await {

@@ -40,10 +40,12 @@ async fn counters_and_sizes_are_what_etcd_shows() {
     .await;
     assert_eq!(shown("etcd_debugging_mvcc_events_total").await, 0, "nobody watches");
     let mut watched = client.watch("", Some(WatchOptions::new().with_all_keys())).await.unwrap();
+    assert!(watched.message().await.unwrap().unwrap().created());
     client.put("a", "w", None).await.unwrap();
     client.delete("b", None).await.unwrap();
-    for _ in 0..2 {
-        watched.message().await.unwrap().unwrap();
+    let mut events = 0;
+    while events < 2 {
+        events += watched.message().await.unwrap().unwrap().events().len();
     }
     assert_eq!(shown("etcd_debugging_mvcc_events_total").await, 2);
     // What was deleted is no key, though its history is still there.

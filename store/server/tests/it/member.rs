@@ -137,6 +137,7 @@ async fn an_expired_lease_takes_its_keys_along() {
     let options = PutOptions::new().with_lease(lease.id());
     client.put("a", "1", Some(options.clone())).await.unwrap();
     let mut watch = client.watch("a", Some(WatchOptions::new())).await.unwrap();
+    assert!(watch.message().await.unwrap().unwrap().created());
     client.put("b", "1", Some(options)).await.unwrap();
     let deleted = async {
         loop {
