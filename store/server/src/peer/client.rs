@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kijabi_base::{clock, tasks};
@@ -61,7 +61,15 @@ struct Inner {
     activity: Activity,
     /// Raft's, which the connections for its messages belong to.
     crew: Spawner,
-    links: Mutex<BTreeMap<u64, (Addresses, Link)>>,
+    known: Mutex<BTreeMap<u64, Known>>,
+}
+
+/// One member.
+#[derive(Default)]
+struct Known {
+    /// Where all connections to it go, also those that Raft holds after `link` was forgotten.
+    urls: Weak<RwLock<Vec<String>>>,
+    link: Option<Link>,
 }
 
 /// Writes the ids into each request.
@@ -98,8 +106,8 @@ impl Peers {
         activity: Activity,
         crew: Spawner,
     ) -> Self {
-        let links = Mutex::default();
-        Self(Arc::new(Inner { identity, dial, patience, activity, crew, links }))
+        let known = Mutex::default();
+        Self(Arc::new(Inner { identity, dial, patience, activity, crew, known }))
     }
 
     /// Which of them there are connections to.
@@ -110,22 +118,23 @@ impl Peers {
     /// The connections to a member. If its URLs have changed, whoever has them already is led to
     /// the new ones, too: Raft keeps its own for as long as the member is one.
     pub(crate) fn link(&self, target: u64, urls: &[String]) -> Link {
-        let mut links = self.0.links.lock();
-        if let Some((known, link)) = links.get(&target) {
-            if *known.read() != urls {
-                *known.write() = urls.to_vec();
-            }
-            return link.clone();
+        let mut all = self.0.known.lock();
+        let known = all.entry(target).or_default();
+        let addresses = known.urls.upgrade().unwrap_or_default();
+        if *addresses.read() != urls {
+            *addresses.write() = urls.to_vec();
         }
-        let addresses = Arc::new(RwLock::new(urls.to_vec()));
-        let link = self.connect(target, &addresses);
-        links.insert(target, (addresses, link.clone()));
-        link
+        known.urls = Arc::downgrade(&addresses);
+        known.link.get_or_insert_with(|| self.connect(target, &addresses)).clone()
     }
 
-    /// Forgets the connections to members that are none any more.
+    /// Forgets the connections to members that are none any more. The caller may not have heard yet
+    /// of a new member to which Raft has a link already.
     pub(crate) fn keep(&self, is_member: impl Fn(u64) -> bool) {
-        self.0.links.lock().retain(|id, _| is_member(*id));
+        self.0.known.lock().retain(|id, known| {
+            known.link.take_if(|_| !is_member(*id));
+            known.urls.strong_count() > 0
+        });
     }
 
     fn connect(&self, target: u64, urls: &Addresses) -> Link {
@@ -275,4 +284,33 @@ pub(crate) fn never_sent(status: &Status) -> bool {
         cause = error.source();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::crew::RunningCrew;
+    use crate::metrics::Metrics;
+
+    #[tokio::test]
+    async fn a_link_that_was_forgotten_still_follows_its_member() {
+        let dialed = Arc::new(Mutex::new(Vec::new()));
+        let noted = Arc::clone(&dialed);
+        let dial: Dial = Arc::new(move |url| {
+            noted.lock().push(url);
+            Box::pin(async { Err(std::io::ErrorKind::ConnectionRefused.into()) })
+        });
+        let limit = Duration::from_secs(30);
+        let activity = Activity::new(Arc::new(Metrics::of(1, "", &Config::default(), &[])));
+        let identity = Identity { cluster_id: 1, member_id: 1, joined: false };
+        let (patience, crew) =
+            (Patience { connect: limit, silence: limit }, RunningCrew::start("raft"));
+        let peers = Peers::new(identity, dial, patience, activity, crew.spawner().clone());
+        let of_raft = peers.link(2, &["http://old:1".into()]);
+        peers.keep(|_| false);
+        peers.link(2, &["http://new:1".into()]);
+        of_raft.ping(limit).await.unwrap_err();
+        assert_eq!(*dialed.lock(), ["http://new:1"]);
+    }
 }
