@@ -89,8 +89,8 @@ async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
     let mut any = false;
     for pod in limited {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        if let Some(message) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk)) {
-            let signal = plan::limit_signal(&message);
+        if let Some((signal, message)) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk))
+        {
             let order = Order { reason: "Evicted", message, is_disruption: false, grace: GRACE };
             any |= end(node, pod, signal, order);
         }

@@ -107,8 +107,8 @@ pub(crate) fn has_storage_limit(pod: &Pod) -> bool {
         || containers(pod).any(|it| amount(it, true, STORAGE).is_some())
 }
 
-/// Why a pod has to go that has written more than it may.
-pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
+/// Why a pod has to go that has written more than it may: the kubelet's signal, and its message.
+pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<(&'static str, String)> {
     let exceeds = |used: DiskUse, limit: &Quantity| {
         units(limit).is_some_and(|limit| limit > 0 && used.bytes > limit as u64)
     };
@@ -118,10 +118,9 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
             && exceeds(*used, limit)
         {
             let name = &volume.name;
-            return Some(format!(
-                "Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ",
-                limit.0
-            ));
+            let why =
+                format!("Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ", limit.0);
+            return Some(("emptydirfs.limit", why));
         }
     }
     let own = || pod.spec.iter().flat_map(|it| &it.containers);
@@ -134,26 +133,19 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<String> {
     // Kubernetes adds up what there is: a container without a limit has none to add.
     if !limits.is_empty() && disk.total().bytes > sum as u64 {
         let sum = binary(sum);
-        return Some(format!(
+        let why = format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {sum}. "
-        ));
+        );
+        return Some(("ephemeralpodfs.limit", why));
     }
-    own().find_map(|it| {
+    let why = own().find_map(|it| {
         let limit = amount(it, true, STORAGE)?;
         let name = &it.name;
         exceeds(disk.of_container(name), limit).then(|| {
             format!("Container {name} exceeded its local ephemeral storage limit {:?}. ", limit.0)
         })
-    })
-}
-
-/// The kubelet's name for the limit that a message of [`over_limit`] speaks of.
-pub(crate) fn limit_signal(message: &str) -> &'static str {
-    match message.split(' ').next() {
-        Some("Usage") => "emptydirfs.limit",
-        Some("Pod") => "ephemeralpodfs.limit",
-        _ => "ephemeralcontainerfs.limit",
-    }
+    })?;
+    Some(("ephemeralcontainerfs.limit", why))
 }
 
 #[cfg(test)]
@@ -214,12 +206,19 @@ mod tests {
         assert!(has_storage_limit(&small));
         assert_eq!(
             over_limit(&small, &disk).unwrap(),
-            "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "
+            (
+                "emptydirfs.limit",
+                "Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ".into()
+            )
         );
         assert_eq!(over_limit(&pod(json!({}), json!("3Mi")), &disk), None);
         assert_eq!(
             over_limit(&pod(json!({STORAGE: "1Mi"}), Value::Null), &disk).unwrap(),
-            "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. "
+            (
+                "ephemeralpodfs.limit",
+                "Pod ephemeral local storage usage exceeds the total limit of containers 1Mi. "
+                    .into()
+            )
         );
         assert!(!has_storage_limit(&pod(json!({}), Value::Null)));
     }
