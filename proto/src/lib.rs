@@ -46,3 +46,7 @@ mod secret;
 
 /// All files as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Metadata of a watch stream, Kijabi's own: for how many milliseconds after a response with events the
+/// next ones may be collected. It saves CPU time where a client is in no hurry.
+pub const WATCH_LINGER_MS: &str = "kijabi-linger-ms";

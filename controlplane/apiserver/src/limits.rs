@@ -131,7 +131,7 @@ pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
 /// Largest question to that webhook whose answer is remembered.
 pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 
-/// How long the recorder collects changes for one write of the history.
+/// How long the store collects changes for the recorder, and the recorder for one write of the history.
 pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
 /// Bytes of objects after which it writes at once.
 pub const HISTORY_BATCH_BYTES: usize = 256 << 10;

@@ -81,7 +81,8 @@ impl Position {
 
 /// What the keys of objects with these first parts of their id begin with.
 pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
-    let mut key = OBJECTS.to_vec();
+    let mut key = Vec::with_capacity(parts.iter().map(|part| part.len() + 1).sum::<usize>() + 1);
+    key.extend_from_slice(OBJECTS);
     for part in parts {
         key.extend_from_slice(part.as_bytes());
         key.push(0);

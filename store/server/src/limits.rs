@@ -81,3 +81,5 @@ pub(crate) const VOTER_LAG_ENTRIES_MAX: u64 = 500;
 pub(crate) const LEADER_TRANSFER_TIMEOUTS_MAX: u32 = 2;
 /// How long a member that stops waits for the last of its tasks to let go of the state.
 pub(crate) const STATE_CLOSE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The longest pause between two responses with events that a watch stream may ask for.
+pub(crate) const WATCH_LINGER_MAX: Duration = Duration::from_secs(1);

@@ -142,7 +142,8 @@ impl Recorder {
         history: &Arc<History>,
         from: i64,
     ) -> Result<std::convert::Infallible, Failure> {
-        let feed = Feed::open(&self.recording.client, &KeyRange::all(), Revision(from)).await?;
+        let (client, range) = (&self.recording.client, KeyRange::all());
+        let feed = Feed::open_lingering(client, &range, Revision(from), HISTORY_LINGER).await?;
         feed.request_progress();
         self.advance(from);
         // As a stream, so that a wait that is given up loses nothing.

@@ -4,7 +4,10 @@
 //! events. They are delivered together (CACHE-1): etcd sends a revision whole, or, where that would be
 //! too large for one message, in fragments that say that more follows.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use kijabi_proto::WATCH_LINGER_MS;
 use kijabi_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_client::WatchClient, watch_request,
@@ -56,6 +59,16 @@ impl Feed {
         range: &KeyRange,
         after: Revision,
     ) -> Result<Self, StoreError> {
+        Self::open_lingering(client, range, after, Duration::ZERO).await
+    }
+
+    /// The same, and lets the store collect changes for `linger` after each response. etcd does not.
+    pub(crate) async fn open_lingering(
+        client: &Client,
+        range: &KeyRange,
+        after: Revision,
+        linger: Duration,
+    ) -> Result<Self, StoreError> {
         let (requests, queue) = mpsc::channel(WATCH_REQUEST_QUEUE_MAX);
         let create = WatchCreateRequest {
             key: client.outer(range.start()),
@@ -72,6 +85,9 @@ impl Feed {
         let mut request = tonic::Request::new(ReceiverStream::new(queue));
         // Without a leader no event comes; better to fail and try another endpoint.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        if !linger.is_zero() {
+            request.metadata_mut().insert(WATCH_LINGER_MS, (linger.as_millis() as u64).into());
+        }
         let send = |channel: Channel| async move {
             let watches = WatchClient::new(channel);
             watches.max_decoding_message_size(STORE_RESPONSE_BYTES_MAX).watch(request).await

@@ -4,18 +4,22 @@
 //! last request it still wants responses; only the end of the response stream ends a watch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::stream::Empty;
 use kijabi_base::limits::GRPC_OVERHEAD_BYTES;
+use kijabi_proto::WATCH_LINGER_MS;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_server::Watch;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::{Learner, admit, requires_leader};
 use super::range::Streamed;
 use crate::access::Credentials;
+use crate::limits::WATCH_LINGER_MAX;
 use crate::serve::{Connection, reword};
 use crate::store::Store;
 use crate::watch::{Asker, Hub, Source, Terms, open};
@@ -45,11 +49,13 @@ impl WatchService {
         Self { store, source }
     }
 
-    fn terms(&self, requires_leader: bool, credentials: Credentials) -> Terms {
+    fn terms(&self, metadata: &MetadataMap, credentials: Credentials) -> Terms {
         let config = self.store.config();
+        let linger_ms = metadata.get(WATCH_LINGER_MS).and_then(|it| it.to_str().ok()?.parse().ok());
         Terms {
+            linger: linger_ms.map(|ms| Duration::from_millis(ms).min(WATCH_LINGER_MAX)),
             progress_interval: config.watch_progress_interval,
-            leader_grace: requires_leader.then_some(3 * config.election_timeout),
+            leader_grace: requires_leader(metadata).then_some(3 * config.election_timeout),
             standing: self.store.watch_standing(),
             shutdown: self.store.integrity().serving(),
             asker: Asker::new(self.store.clone(), credentials),
@@ -67,8 +73,7 @@ impl Watch for WatchService {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let terms =
-            self.terms(requires_leader(request.metadata()), Credentials::of(&self.store, &request));
+        let terms = self.terms(request.metadata(), Credentials::of(&self.store, &request));
         let connection = request.extensions().get::<Connection>().map_or(0, |it| it.0);
         let source = Source { connection, ..self.source.clone() };
         let requests = request.into_inner().map_err(|status| reword(WATCH, status));

@@ -22,6 +22,7 @@ use kijabi_machine::state::StateError;
 use kijabi_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Sleep;
 use tonic::{Code, Status};
 
 use super::asker::Asker;
@@ -36,6 +37,8 @@ pub(crate) struct Terms {
     pub(crate) progress_interval: Duration,
     /// The stream ends after this long without a leader, if its client asked for that.
     pub(crate) leader_grace: Option<Duration>,
+    /// How long events are collected after some were sent, if the client asked for that.
+    pub(crate) linger: Option<Duration>,
     /// Who leads.
     pub(crate) standing: watch::Receiver<Standing>,
     /// The member's stop.
@@ -56,6 +59,8 @@ pub(crate) struct Responses {
     waker: Waker,
     /// How it ended, after everything else was said.
     end: Option<Status>,
+    /// How long the pauses between events are, and the present one.
+    pause: Option<(Duration, Pin<Box<Sleep>>)>,
 }
 
 /// Whether the rest of a stream has something to do, and who is to be woken if so.
@@ -71,10 +76,11 @@ pub(crate) fn open(
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
 ) -> Responses {
     let session = Arc::new(Mutex::new(Session::new(source)));
+    let pause = terms.linger.map(|linger| (linger, Box::pin(tokio::time::sleep(Duration::ZERO))));
     let rest = Box::pin(serve(Arc::clone(&session), terms, requests));
     let news = Arc::new(News { any: AtomicBool::new(true), body: AtomicWaker::new() });
     let waker = Waker::from(Arc::clone(&news));
-    Responses { session, rest: Some(rest), news, waker, end: None }
+    Responses { session, rest: Some(rest), news, waker, end: None, pause }
 }
 
 impl Wake for News {
@@ -103,13 +109,22 @@ impl Responses {
     }
 
     /// Makes responses of new events. Returns whether there were any.
-    fn pick_up(&self, context: &Context<'_>) -> bool {
+    fn pick_up(&mut self, context: &mut Context<'_>) -> bool {
+        if self.pause.as_mut().is_some_and(|(_, pause)| pause.as_mut().poll(context).is_pending()) {
+            return false;
+        }
         let mut session = self.session.lock();
         let told = self.rest.is_some() && session.registration.poll_told(context).is_ready();
         if told {
             session.pick_up();
             if session.is_behind() {
                 self.news.any.store(true, Ordering::Release);
+            }
+            // No pause while there is a backlog.
+            if let Some((linger, pause)) = &mut self.pause
+                && session.registration.poll_told(context).is_pending()
+            {
+                pause.as_mut().reset(clock::now() + *linger);
             }
         }
         told

@@ -19,6 +19,13 @@ use tonic::{Code, Request, Status, Streaming};
 
 /// A watch of everything, for a client that wants to know if there is no leader, or does not.
 async fn watch_all(url: &str, needs_leader: bool) -> Result<Streaming<pb::WatchResponse>, Status> {
+    watch_with(url, needs_leader.then_some(("hasleader", "true"))).await
+}
+
+async fn watch_with(
+    url: &str,
+    metadata: Option<(&'static str, &str)>,
+) -> Result<Streaming<pb::WatchResponse>, Status> {
     let mut client = WatchClient::connect(url.to_owned()).await.unwrap();
     let create = pb::WatchCreateRequest {
         key: vec![0].into(),
@@ -32,8 +39,8 @@ async fn watch_all(url: &str, needs_leader: bool) -> Result<Streaming<pb::WatchR
         futures::stream::pending::<pb::WatchRequest>(),
     );
     let mut request = Request::new(requests);
-    if needs_leader {
-        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    if let Some((name, value)) = metadata {
+        request.metadata_mut().insert(name, value.parse().unwrap());
     }
     Ok(client.watch(request).await?.into_inner())
 }
@@ -41,6 +48,30 @@ async fn watch_all(url: &str, needs_leader: bool) -> Result<Streaming<pb::WatchR
 async fn next(stream: &mut Streaming<pb::WatchResponse>) -> Result<pb::WatchResponse, Status> {
     let response = tokio::time::timeout(PATIENCE, stream.message()).await.expect("in time");
     response.map(|response| response.expect("a stream ends with an error"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_lets_the_store_linger_gets_all_events_in_fewer_responses() {
+    const PUTS: i64 = 100;
+    let cluster = Cluster::start(1).await;
+    let url = cluster.member(0).client_urls().remove(0);
+    // An hour is cut to the member's limit.
+    let linger = Some((kijabi_proto::WATCH_LINGER_MS, "3600000"));
+    let mut stream = watch_with(&url, linger).await.unwrap();
+    assert!(next(&mut stream).await.unwrap().created);
+    let mut client = cluster.client(0).await;
+    for _ in 0..PUTS {
+        client.put("k", "v", None).await.unwrap();
+    }
+    let (mut revisions, mut responses) = (Vec::new(), 0);
+    while revisions.last() != Some(&(PUTS + 1)) {
+        let events = next(&mut stream).await.unwrap().events;
+        revisions.extend(events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision));
+        responses += 1;
+    }
+    assert_eq!(revisions, (2..=PUTS + 1).collect::<Vec<_>>());
+    assert!(responses < PUTS / 2, "{responses}");
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

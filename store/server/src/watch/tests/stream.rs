@@ -29,6 +29,7 @@ fn connect(world: &World, leader_grace: Option<Duration>) -> Client {
     let (standing, follow) = watch::channel(Standing { leader: 1, ..Default::default() });
     let shutdown = Shutdown::new();
     let terms = Terms {
+        linger: None,
         progress_interval: Duration::from_secs(600),
         leader_grace,
         standing: follow,
