@@ -3,13 +3,14 @@
 //! Owns: the order of the start. Must not know: what the parts do. A newcomer's trap: the listener
 //! is bound first, so that a port in use is found before anything is written anywhere.
 
+mod checks;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use kijabi_common::tasks::{self, Shutdown};
 
 use crate::admission::{Allocator, Chain};
@@ -32,7 +33,6 @@ use crate::exchange::ResourceHandler;
 use crate::filters::{Filters, InFlight};
 use crate::flowcontrol::{FlowControl, Table};
 use crate::handler::Handlers;
-use crate::health::{Check, Health};
 use crate::history::{HistoryRoutes, Peers, Recorder};
 use crate::issuer::Issuer;
 use crate::limits::SEATS_MAX;
@@ -112,6 +112,8 @@ impl ApiServer {
         let listen = |source| StartError::Listen { address: config.listen, source };
         let listener = server::bind(config.listen).await.map_err(listen)?;
         let local_addr = listener.local_addr().map_err(listen)?;
+        // The first write needs the schemas; another core reads them meanwhile.
+        drop(tasks::blocking(kijabi_meta::schema::types));
         let service_address =
             config.service_cidr.nth(1).ok_or(StartError::ServiceRange(config.service_cidr))?;
         let pki = Arc::new(Pki::ensure(
@@ -333,10 +335,8 @@ fn record_history(
 
 /// Roles and bindings, kept up to date.
 fn policy_of(config: &Config, registry: &Registry) -> Arc<Policy> {
-    let policy = Policy::new(view::KINDS.len());
-    if config.cluster_defaults == ClusterDefaults::Never {
-        policy.forget_extras();
-    }
+    let is_bare = config.cluster_defaults == ClusterDefaults::Never;
+    let policy = if is_bare { Policy::bare } else { Policy::new }(view::KINDS.len());
     for plural in view::KINDS {
         registry.keep(defaults::GROUP, plural, policy.view_of(plural));
     }
@@ -435,7 +435,7 @@ fn filters(
                 registry: registry.clone(),
                 authorizer: backend.authorizer.clone(),
             },
-            health: health(registry, &bootstrap.done, definitions, shutdown),
+            health: checks::health(registry, &bootstrap.done, definitions, shutdown),
             pages: crate::zpages::Pages::new(config.flags.clone()),
             metrics,
         },
@@ -464,61 +464,4 @@ fn pki_options(config: &Config, port: u16, service_address: IpAddr) -> PkiOption
         cluster_domain: config.cluster_domain.clone(),
         extra_names: config.extra_names.clone(),
     }
-}
-
-fn health(
-    registry: &Arc<Registry>,
-    bootstrapped: &Arc<AtomicBool>,
-    definitions: &Arc<AtomicBool>,
-    shutdown: &Shutdown,
-) -> Health {
-    fn check<F>(name: &'static str, live: bool, run: F) -> Check
-    where
-        F: Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static,
-    {
-        Check { name, live, run: Box::new(run) }
-    }
-    let store = registry.clone();
-    let etcd = move || -> BoxFuture<'static, Result<(), String>> {
-        let client = store.client().clone();
-        Box::pin(async move { client.check_health().await.map_err(|error| error.to_string()) })
-    };
-    let caches = registry.clone();
-    let synced = move || -> BoxFuture<'static, Result<(), String>> {
-        let missing = caches.unready();
-        let outcome =
-            if missing.is_empty() { Ok(()) } else { Err(format!("not filled: {missing:?}")) };
-        Box::pin(std::future::ready(outcome))
-    };
-    let is_done = |done: &Arc<AtomicBool>| {
-        let done = done.clone();
-        move || -> BoxFuture<'static, Result<(), String>> {
-            let done = done.load(Ordering::Relaxed);
-            let outcome = if done { Ok(()) } else { Err("not yet".to_owned()) };
-            Box::pin(std::future::ready(outcome))
-        }
-    };
-    let (system, definitions) = (is_done(bootstrapped), is_done(definitions));
-    let stopping = shutdown.clone();
-    let not_stopping = move || -> BoxFuture<'static, Result<(), String>> {
-        let outcome =
-            if stopping.is_triggered() { Err("shutting down".to_owned()) } else { Ok(()) };
-        Box::pin(std::future::ready(outcome))
-    };
-    let owner = registry.owner();
-    let running = move || -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(std::future::ready(owner.check()))
-    };
-    Health::new(vec![
-        check("etcd", true, etcd.clone()),
-        check("etcd-readiness", false, etcd),
-        check("informer-sync", false, synced),
-        check("poststarthook/bootstrap-controller", true, system.clone()),
-        check("poststarthook/rbac/bootstrap-roles", false, system.clone()),
-        check("poststarthook/crd-informer-synced", false, definitions),
-        check("poststarthook/scheduling/bootstrap-system-priority-classes", true, system.clone()),
-        check("poststarthook/start-system-namespaces-controller", true, system),
-        check("tasks", true, running),
-        check("shutdown", false, not_stopping),
-    ])
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
@@ -47,10 +48,22 @@ impl Loopback {
     /// GET; `None` if there is no such object.
     pub async fn get(&self, path: &str) -> Result<Option<Value>, Refused> {
         match self.send(Method::GET, path, None).await {
-            Ok(found) => Ok(Some(found)),
+            Ok(found) => parse(&found).map(Some),
             Err(refused) if refused.code == 404 => Ok(None),
             Err(refused) => Err(refused),
         }
+    }
+
+    /// The objects of a collection, each with its kind.
+    pub(crate) async fn list(&self, path: &str) -> Result<Vec<Value>, Refused> {
+        let mut list = self.get(path).await?.unwrap_or_default();
+        let Value::Array(mut items) = list["items"].take() else { return Ok(Vec::new()) };
+        let kind = list["kind"].as_str().and_then(|kind| kind.strip_suffix("List"));
+        for item in &mut items {
+            item["kind"] = kind.into();
+            item["apiVersion"] = list["apiVersion"].clone();
+        }
+        Ok(items)
     }
 
     /// POST; an object that is there already is no error.
@@ -64,13 +77,13 @@ impl Loopback {
 
     /// PUT.
     pub async fn update(&self, path: &str, object: &Value) -> Result<Value, Refused> {
-        self.send(Method::PUT, path, Some(object)).await
+        parse(&self.send(Method::PUT, path, Some(object)).await?)
     }
 
     /// A forced server-side apply.
     pub async fn apply(&self, path: &str, manager: &str, config: &Value) -> Result<Value, Refused> {
         let target = format!("{path}?force=true&fieldManager={manager}");
-        self.send(Method::PATCH, &target, Some(config)).await
+        parse(&self.send(Method::PATCH, &target, Some(config)).await?)
     }
 
     /// DELETE; an object that is gone already is no error.
@@ -87,7 +100,7 @@ impl Loopback {
         method: Method,
         path: &str,
         object: Option<&Value>,
-    ) -> Result<Value, Refused> {
+    ) -> Result<Bytes, Refused> {
         let (path, query) =
             path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
         let info = RequestInfo::parse(&method, path, query)
@@ -111,15 +124,19 @@ impl Loopback {
             .handle(ApiRequest { info, user, method, headers, body, warnings, upgrade: None })
             .await;
         let code = response.status();
-        let unreadable = |error: String| Refused { code: 500, message: error };
-        let bytes = response.into_body().collect().await;
-        let bytes = bytes.map_err(|error| unreadable(error.to_string()))?.to_bytes();
-        let answer: Value =
-            serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        let answer = response.into_body().collect().await.map_err(unreadable)?.to_bytes();
         if code.is_success() {
             return Ok(answer);
         }
-        let message = answer["message"].as_str().unwrap_or_default().to_owned();
+        let message = parse(&answer)?["message"].as_str().unwrap_or_default().to_owned();
         Err(Refused { code: code.as_u16(), message })
     }
+}
+
+fn parse(answer: &[u8]) -> Result<Value, Refused> {
+    serde_json::from_slice(answer).map_err(unreadable)
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Refused {
+    Refused { code: 500, message: error.to_string() }
 }

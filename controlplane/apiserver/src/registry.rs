@@ -110,10 +110,14 @@ impl Registry {
         let caches: Vec<_> = caches.collect();
         owner.spawn_until("store-version", &self.shutdown, move || {
             let (probe, caches) = (probe_progress(client.clone(), asks.clone()), caches.clone());
+            let client = client.clone();
             async move {
                 // How a cache is filled depends on it.
-                probe.await;
+                let ((), is_new) = tokio::join!(probe, crate::storage::is_new(&client));
                 for (cache, stop) in caches {
+                    if is_new {
+                        cache.begin_empty();
+                    }
                     feed(owner, cache, &stop);
                 }
             }

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use kijabi_apiserver::{ApiServer, ClusterDefaults};
-use kijabi_common::tasks::Shutdown;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::Member;
 use rustix::process::{Pid, Signal, getppid, kill_process};
 use serde_json::Value;
 
 use super::saved::{self, Saved};
-use super::{Controllers, NODES};
+use super::{Controllers, NODES, POLL};
 use crate::run::{component, logging};
 
 const PARENT_POLL: Duration = Duration::from_millis(100);
@@ -87,7 +87,8 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
 
 async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> anyhow::Result<i32> {
     let prepared = args.from.as_deref().map(Saved::read).transpose()?;
-    let socket = format!("unix://{}", data.join("store.sock").display());
+    let socket_file = data.join("store.sock");
+    let socket = format!("unix://{}", socket_file.display());
     let pki = data.join("pki");
     let store = kijabi_server::Config {
         data_dir: data.join("store"),
@@ -110,12 +111,24 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         config.admission.disable =
             vec!["ServiceAccount".into(), "StorageObjectInUseProtection".into()];
     }
-    let member = Member::start(store).await?;
-    let ended = async {
-        if let Some(prepared) = prepared {
+    let starting = tasks::spawn("store", Member::start(store));
+    let (member, server) = if let Some(prepared) = prepared {
+        let member = starting.await??;
+        let server = async {
             prepared.restore(&socket, &pki).await.context("cannot load the saved cluster")?;
+            anyhow::Ok(ApiServer::start(config).await?)
+        };
+        (member, server.await)
+    } else {
+        // The store accepts connections before it has opened its files, so both can start at once.
+        while !socket_file.exists() && !starting.is_finished() {
+            tokio::time::sleep(POLL).await;
         }
-        let server = ApiServer::start(config).await?;
+        let server = ApiServer::start(config).await;
+        (starting.await??, server.map_err(Into::into))
+    };
+    let ended = async {
+        let server = server?;
         let ended = with_server(args, data, &server, shutdown).await;
         server.shutdown().await;
         if let (Ok(0), Some(path)) = (&ended, &args.save) {

@@ -50,6 +50,8 @@ pub(crate) async fn run(
     let client = component::client(kubeconfig).await?;
     let mut roles = Roles::new(OnError::Return, shutdown.child());
     let running = async {
+        // The connection is made while the server bootstraps.
+        wait_for(&client, "/version", |_| true).await?;
         // Each request for `/readyz` asks the store, and would slow the start down.
         let deadline = clock::now() + START_MAX;
         while !server.is_bootstrapped() && clock::now() < deadline {

@@ -6,12 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use kijabi_meta::catalogue::Catalogue;
 use serde_json::{Value, json};
 
 use super::{Aggregation, GROUP, PATH, PLURAL, Published, authentication};
 use crate::cache::Selection;
 use crate::discovery::priority;
+use crate::limits::BOOTSTRAP_WRITES;
 use crate::loopback::Loopback;
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -67,11 +69,10 @@ impl Registration {
         let wanted = wanted(&self.registry().catalogue());
         let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
         let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
-        for (name, object) in &wanted {
-            if !present.contains(name.as_str()) {
-                self.client.ensure(PATH, object).await.map_err(refused)?;
-            }
-        }
+        let missing = wanted.iter().filter(|(name, _)| !present.contains(name.as_str()));
+        let writes: Vec<_> = missing.map(|(_, object)| self.client.ensure(PATH, object)).collect();
+        let written: Vec<_> = stream::iter(writes).buffered(BOOTSTRAP_WRITES).collect().await;
+        written.into_iter().collect::<Result<(), _>>().map_err(refused)?;
         // Before the definitions are read it is not known which custom resources there are.
         if *self.registry().served().borrow() == 0 {
             return Ok(());

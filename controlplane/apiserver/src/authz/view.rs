@@ -76,9 +76,21 @@ struct Subject {
 impl Policy {
     /// The bootstrap policy, until `awaited` kinds have been read from the store.
     pub(crate) fn new(awaited: usize) -> Arc<Self> {
+        Self::of(defaults::objects(), awaited)
+    }
+
+    /// The same without the built-in objects that a bare server never creates; they would stay in force
+    /// unseen.
+    pub(crate) fn bare(awaited: usize) -> Arc<Self> {
+        let mut objects = defaults::objects();
+        objects.retain(|object| !defaults::is_extra(object));
+        Self::of(objects, awaited)
+    }
+
+    fn of(objects: Vec<Value>, awaited: usize) -> Arc<Self> {
         let mut state = State::default();
         let mut of_nodes = Vec::new();
-        for object in defaults::objects() {
+        for object in objects {
             let place = place_of(&object);
             if object["roleRef"].is_object() {
                 state.bind(place, Binding::of(&object, true));
@@ -90,19 +102,6 @@ impl Policy {
             }
         }
         Arc::new(Self { state: RwLock::new(state), awaited: watch::Sender::new(awaited), of_nodes })
-    }
-
-    /// Takes out the built-in objects that a bare server never creates; they would stay in force unseen.
-    pub(crate) fn forget_extras(&self) {
-        let mut state = self.state.write();
-        for object in defaults::objects().into_iter().filter(defaults::is_extra) {
-            let place = place_of(&object);
-            if object["roleRef"].is_object() {
-                state.unbind(&place);
-            } else {
-                state.roles.remove(&place);
-            }
-        }
     }
 
     /// What keeps this up to date with the cache of a kind.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use kijabi_common::tasks::Shutdown;
 use serde_json::json;
 
@@ -132,19 +133,11 @@ impl Bootstrap {
         peers: &mut Peers,
         servers: Option<&mut Servers>,
     ) -> Result<(), NotYet> {
-        for name in NAMESPACES {
-            let path = format!("/api/v1/namespaces/{name}");
-            if self.client.get(&path).await?.is_none() {
-                let namespace = json!({"metadata": {"name": name}});
-                self.client.ensure("/api/v1/namespaces", &namespace).await?;
-            }
-        }
-        if !progress.has_policy {
-            policy::reconcile(&self.client, self.defaults != ClusterDefaults::Never).await?;
-            priority::ensure(&self.client).await?;
-            progress.has_policy = true;
-        }
-        service::ensure(&self.client, self.service_address, self.port).await?;
+        let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name))).await;
+        namespaces.into_iter().collect::<Result<(), _>>()?;
+        let service = service::ensure(&self.client, self.service_address, self.port);
+        let (policy, service) = tokio::join!(self.ensure_policy(progress), service);
+        policy.and(service)?;
         // These writes pass admission at every start. A dead webhook must not keep the server unready,
         // or the webhook's own pod could never come back.
         let mut upkeep = std::pin::pin!(async {
@@ -161,6 +154,23 @@ impl Bootstrap {
             Ok(outcome) => outcome,
             Err(_) => upkeep.await,
         }
+    }
+
+    async fn ensure_namespace(&self, name: &str) -> Result<(), Refused> {
+        if self.client.get(&format!("/api/v1/namespaces/{name}")).await?.is_some() {
+            return Ok(());
+        }
+        self.client.ensure("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await
+    }
+
+    async fn ensure_policy(&self, progress: &mut Progress) -> Result<(), Refused> {
+        if !progress.has_policy {
+            let policy = policy::reconcile(&self.client, self.defaults != ClusterDefaults::Never);
+            let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
+            policy.and(priorities)?;
+            progress.has_policy = true;
+        }
+        Ok(())
     }
 
     async fn advertise(&self, servers: Option<&mut Servers>) -> Result<(), NotYet> {

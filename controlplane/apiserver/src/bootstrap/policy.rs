@@ -3,6 +3,7 @@
 //! Owns: what of a present object is changed. Must not know: which rights there are. A newcomer's trap:
 //! nothing is ever taken away, except a binding to another role, which is made anew.
 
+use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
@@ -21,15 +22,13 @@ enum ReconcileStep {
 
 /// Brings all objects in line; those that Kubernetes does not have only `with_extras`.
 pub(super) async fn reconcile(client: &Loopback, with_extras: bool) -> Result<(), Refused> {
-    let mut present = Vec::new();
-    for kind in ["ClusterRole", "Role", "ClusterRoleBinding", "RoleBinding"] {
-        present.extend(list(client, kind).await?);
-    }
-    let mut objects = defaults::objects();
-    objects.retain(|object| with_extras || !defaults::is_extra(object));
-    let writes = objects.iter().filter_map(|wanted| {
-        let same = |(kind, one): &&(&str, Value)| wanted["kind"] == *kind && is_at(one, wanted);
-        let there = present.iter().find(same).map(|(_, one)| one);
+    let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
+        .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
+    let present = try_join_all(paths.iter().map(|path| client.list(path))).await?;
+    let objects = defaults::objects();
+    let wanted = objects.iter().filter(|object| with_extras || !defaults::is_extra(object));
+    let writes = wanted.filter_map(|wanted| {
+        let there = present.iter().flatten().find(|one| is_at(one, wanted));
         step(there, wanted).map(|step| carry_out(client, wanted, step))
     });
     let writes: Vec<_> = writes.collect();
@@ -38,22 +37,8 @@ pub(super) async fn reconcile(client: &Loopback, with_extras: bool) -> Result<()
 }
 
 fn is_at(one: &Value, other: &Value) -> bool {
-    ["namespace", "name"].iter().all(|field| one["metadata"][field] == other["metadata"][field])
-}
-
-async fn list(
-    client: &Loopback,
-    kind: &'static str,
-) -> Result<Vec<(&'static str, Value)>, Refused> {
-    let path = format!("/apis/{GROUP}/v1/{}s", kind.to_lowercase());
-    let mut list = client.get(&path).await?.unwrap_or_default();
-    let Value::Array(items) = list["items"].take() else { return Ok(Vec::new()) };
-    let with_type = |mut item: Value| {
-        item["kind"] = kind.into();
-        item["apiVersion"] = format!("{GROUP}/v1").into();
-        (kind, item)
-    };
-    Ok(items.into_iter().map(with_type).collect())
+    let is_same = |field: &&str| one["metadata"][field] == other["metadata"][field];
+    one["kind"] == other["kind"] && ["name", "namespace"].iter().all(is_same)
 }
 
 async fn carry_out(client: &Loopback, wanted: &Value, step: ReconcileStep) -> Result<(), Refused> {

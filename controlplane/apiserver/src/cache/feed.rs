@@ -33,9 +33,14 @@ impl WatchCache {
         }
     }
 
+    /// Fills the cache of a store to which nothing was ever written, without asking it.
+    pub(crate) fn begin_empty(&self) {
+        self.replace(State::listed(Vec::new(), storage::FIRST));
+    }
+
     async fn follow_for_ever(&self) {
         let mut retries = RETRY.retries();
-        let mut filled = false;
+        let mut filled = self.revision() == storage::FIRST;
         // An outage is logged once, not for each try.
         let mut failed_at = None;
         loop {

@@ -4,7 +4,7 @@
 //! objects are known, and if they are deleted, there are the two mandatory levels and schemas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use kijabi_meta::kinds::flowcontrol::defaults::{self, CATCH_ALL};
 use parking_lot::{Mutex, RwLock};
@@ -21,6 +21,9 @@ use crate::user::User;
 
 /// The part of a level's seats that one request may take.
 const WIDTH_PART: f64 = 0.15;
+
+static MANDATORY_LEVELS: LazyLock<Vec<Value>> = LazyLock::new(defaults::mandatory_levels);
+static MANDATORY_SCHEMAS: LazyLock<Vec<Value>> = LazyLock::new(defaults::mandatory_schemas);
 
 /// The table.
 #[derive(Debug)]
@@ -100,16 +103,9 @@ impl Table {
 
     /// Takes the objects in.
     fn rebuild(&self, objects: &Objects) {
-        let with = |all: &BTreeMap<String, Value>, mandatory: Vec<Value>| -> Vec<Value> {
-            let name = |object: &Value| object["metadata"]["name"].as_str().map(str::to_owned);
-            let lacking = mandatory.into_iter();
-            let lacking =
-                lacking.filter(|one| name(one).is_some_and(|name| !all.contains_key(&name)));
-            all.values().cloned().chain(lacking).collect()
-        };
         let before = self.now.read().clone();
-        let levels = with(&objects.levels, defaults::mandatory_levels());
-        let shares: Vec<Shares> = levels.iter().map(shares).collect();
+        let levels = with(&objects.levels, &MANDATORY_LEVELS);
+        let shares: Vec<Shares> = levels.iter().copied().map(shares).collect();
         let entries = levels.iter().zip(share::bounds(&shares, self.seats));
         let levels: BTreeMap<String, Arc<Entry>> = entries
             .map(|(object, bounds)| {
@@ -117,8 +113,8 @@ impl Table {
                 (entry.name.clone(), Arc::new(entry))
             })
             .collect();
-        let schemas = with(&objects.schemas, defaults::mandatory_schemas());
-        let schemas = schemas.iter().map(Schema::of).map(Arc::new);
+        let schemas = with(&objects.schemas, &MANDATORY_SCHEMAS);
+        let schemas = schemas.into_iter().map(Schema::of).map(Arc::new);
         let mut schemas: Vec<_> =
             schemas.filter(|schema| levels.contains_key(&schema.level)).collect();
         schemas.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
@@ -146,6 +142,13 @@ impl Table {
             levels.map(|one| (one.name.as_str(), one.bounds.nominal, one.level.figures())),
         );
     }
+}
+
+/// The objects, and the mandatory ones that they lack.
+fn with<'a>(all: &'a BTreeMap<String, Value>, mandatory: &'a [Value]) -> Vec<&'a Value> {
+    let is_lacking =
+        |one: &&Value| one["metadata"]["name"].as_str().is_some_and(|name| !all.contains_key(name));
+    all.values().chain(mandatory.iter().filter(is_lacking)).collect()
 }
 
 fn shares(object: &Value) -> Shares {

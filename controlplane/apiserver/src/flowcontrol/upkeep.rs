@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kijabi_meta::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
@@ -89,28 +90,34 @@ async fn ensure(client: &Loopback) -> Result<(), Refused> {
     let schemas = [(true, defaults::mandatory_schemas()), (false, defaults::suggested_schemas())];
     // Levels first: a schema without its level is not obeyed.
     for (plural, all) in [(LEVELS, levels), (SCHEMAS, schemas)] {
-        let collection = format!("/apis/{GROUP}/v1/{plural}?fieldManager={PRODUCER}");
-        for (is_mandatory, wanted) in all {
-            for wanted in wanted {
-                let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
-                let path = format!("/apis/{GROUP}/v1/{plural}/{name}?fieldManager={PRODUCER}");
-                match client.get(&path).await? {
-                    None => client.ensure(&collection, &wanted).await?,
-                    Some(present) => {
-                        if let Some(mended) = mended(&present, &wanted, is_mandatory) {
-                            // Who changes it meanwhile is looked at the next time.
-                            let outcome = client.update(&path, &mended).await;
-                            outcome.map(drop).or_else(|error| match error.code {
-                                404 | 409 => Ok(()),
-                                _ => Err(error),
-                            })?;
-                        }
-                    }
-                }
-            }
-        }
+        let collection = format!("/apis/{GROUP}/v1/{plural}");
+        let (collection, present) = (&collection, &client.list(&collection).await?);
+        let writes = all.iter().flat_map(|(is_mandatory, wanted)| {
+            wanted.iter().map(|one| ensure_one(client, collection, present, one, *is_mandatory))
+        });
+        let writes: Vec<_> = writes.collect();
+        join_all(writes).await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())
+}
+
+async fn ensure_one(
+    client: &Loopback,
+    collection: &str,
+    present: &[Value],
+    wanted: &Value,
+    is_mandatory: bool,
+) -> Result<(), Refused> {
+    let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
+    let Some(present) = present.iter().find(|one| one["metadata"]["name"] == name) else {
+        return client.ensure(&format!("{collection}?fieldManager={PRODUCER}"), wanted).await;
+    };
+    let Some(mended) = mended(present, wanted, is_mandatory) else { return Ok(()) };
+    match client.update(&format!("{collection}/{name}?fieldManager={PRODUCER}"), &mended).await {
+        // Who changes it meanwhile is looked at the next time.
+        Err(error) if !matches!(error.code, 404 | 409) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// What `present` should be, if it is something else and this server's affair.

@@ -67,8 +67,20 @@ async fn compact_when_full(client: &Client) {
 pub async fn history(client: &Client) -> Result<(Revision, Revision), StoreError> {
     let (noted, revision) = client.get(&Key::plain(KEY)).await?;
     let noted = noted.and_then(|record| std::str::from_utf8(&record.value).ok()?.parse().ok());
-    // The first revision of a store is 1.
-    Ok((Revision(noted.unwrap_or(0).max(1)), revision))
+    Ok((Revision(noted.unwrap_or(0)).max(FIRST), revision))
+}
+
+/// The revision of a store before its first write.
+pub(crate) const FIRST: Revision = Revision(1);
+
+/// Whether it is certain that nothing was ever written to any of the stores.
+pub(crate) async fn is_new(client: &Client) -> bool {
+    for store in client.stores() {
+        if !history(&store).await.is_ok_and(|(_, revision)| revision == FIRST) {
+            return false;
+        }
+    }
+    true
 }
 
 /// One round: whoever claims the key first compacts; the others take over its numbers.

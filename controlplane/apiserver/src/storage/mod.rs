@@ -21,6 +21,7 @@ mod watch;
 
 pub(crate) use author::{AUTHOR_KEY, on_behalf};
 pub use client::{Cas, Client, Page};
+pub(crate) use compactor::{FIRST, is_new};
 pub use compactor::{history, run_compactor};
 pub use encoded::{EncodedObject, ManagedFields};
 pub use encryption::Encryption;
