@@ -28,6 +28,28 @@ KNOWN = [
     ),
     ("deployment-history-limit", "Deployment/app.Progressing", "app-v3", "app-v1"),
     ("statefulset-revision-deleted", "StatefulSet/app.status", "Revision=app-v1", "Revision=app-v2"),
+    # There a DaemonSet's unbound pod for a node that is gone or unfit stays until the set's next sync.
+    *[
+        (f"daemonset-{name}", *difference)
+        for name, node in [("nodes-come-and-go", "b"), ("placement-negated", "a"), ("tainted-later", "b")]
+        for difference in [
+            (f"Pod/app-*@{node}", "; 1 x v1 Pending .*", ""),
+            ("Event/app Normal SuccessfulDelete", "^$", "deleted pod: app-*"),
+        ]
+    ],
+    (
+        "daemonset-nodes-come-and-go",
+        "DaemonSet/app.status",
+        "=2 desiredNumberScheduled=2 (.* numberReady=1) numberUnavailable=1 (.*)=2",
+        r"=1 desiredNumberScheduled=1 \1 \2=1",
+    ),
+    ("daemonset-placement-negated", "DaemonSet/app.status", "=2", "=1"),
+    (
+        "daemonset-tainted-later",
+        "DaemonSet/app.status",
+        "=2 desiredNumberScheduled=2 numberAvailable=1 .*",
+        "=0 desiredNumberScheduled=0 numberMisscheduled=1 numberReady=0 observed=true",
+    ),
     # There the claim comes back with the set's next sync.
     (
         "statefulset-claim-deleted-while-pending",
