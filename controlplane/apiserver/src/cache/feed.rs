@@ -36,11 +36,12 @@ impl WatchCache {
     /// Fills the cache of a store to which nothing was ever written, without asking it.
     pub(crate) fn begin_empty(&self) {
         self.replace(State::listed(Vec::new(), storage::FIRST));
+        self.is_begun.store(true, Ordering::Relaxed);
     }
 
     async fn follow_for_ever(&self) {
         let mut retries = RETRY.retries();
-        let mut filled = self.revision() == storage::FIRST;
+        let mut filled = self.is_begun.swap(false, Ordering::Relaxed);
         // An outage is logged once, not for each try.
         let mut failed_at = None;
         loop {

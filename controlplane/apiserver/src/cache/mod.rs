@@ -74,6 +74,8 @@ pub struct WatchCache {
     asks_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
     is_closed: AtomicBool,
+    /// Whether its first run need not fill it. One after a panic must, or it would meet the cause again.
+    is_begun: AtomicBool,
 }
 
 /// A whole snapshot of the selected objects.
@@ -106,6 +108,7 @@ impl WatchCache {
             asks_progress,
             view: OnceLock::new(),
             is_closed: AtomicBool::new(false),
+            is_begun: AtomicBool::new(false),
         }))
     }
 
