@@ -5,13 +5,15 @@
 //! characters would confuse a parser.
 // Differs from Kubernetes: long texts are not folded at 80 columns (they read back the same).
 
-use std::cmp::Ordering;
 use std::fmt::Write as _;
 
 use serde_json::Value;
 
 use super::json::Node;
 use super::yaml;
+
+/// A longer key stands behind a `?`: parsers look only so far ahead for a key's colon.
+const SIMPLE_KEY_BYTES_MAX: usize = 128;
 
 /// The YAML form of a value.
 pub fn write(value: &Value) -> String {
@@ -30,13 +32,17 @@ pub fn write(value: &Value) -> String {
 
 fn write_fields(out: &mut String, fields: &serde_json::Map<String, Value>, indent: usize) {
     let mut keys: Vec<_> = fields.iter().collect();
-    keys.sort_by(|(a, _), (b, _)| natural(a, b));
+    keys.sort_by(|(a, _), (b, _)| parts(a).cmp(parts(b)));
     for (at, (key, value)) in keys.into_iter().enumerate() {
         // The first field of a list's item stands behind its dash.
         if at > 0 || !out.ends_with("- ") {
             out.push_str(&" ".repeat(indent));
         }
-        out.push_str(&quoted(key));
+        if key.len() > SIMPLE_KEY_BYTES_MAX {
+            out.extend(["? ", &quoted(key), "\n", &" ".repeat(indent)]);
+        } else {
+            out.push_str(&quoted(key));
+        }
         out.push(':');
         match value {
             Value::Object(inner) if !inner.is_empty() => {
@@ -203,26 +209,28 @@ fn double_quoted(text: &str) -> String {
     out
 }
 
-/// Order of keys: letters after other characters, numbers by value.
-fn natural(a: &str, b: &str) -> Ordering {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    for at in 0..a.len().min(b.len()) {
-        if a[at] == b[at] {
-            continue;
-        }
-        match (a[at].is_alphabetic(), b[at].is_alphabetic()) {
-            (true, true) => return a[at].cmp(&b[at]),
-            (true, false) => return Ordering::Greater,
-            (false, true) => return Ordering::Less,
-            (false, false) => {}
-        }
-        let run = |text: &[char]| {
-            let digits: String = text[at..].iter().take_while(|one| one.is_ascii_digit()).collect();
-            (digits.parse::<u64>().unwrap_or_default(), digits.len())
-        };
-        return run(&a).cmp(&run(&b)).then(a[at].cmp(&b[at]));
-    }
-    a.len().cmp(&b.len())
+/// A part of a key. Keys are ordered by their parts: letters after other characters, numbers by value.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Part<'a> {
+    Other(char),
+    /// The count of its significant digits, those digits, and the count of all.
+    Number(usize, &'a str, usize),
+    Letter(char),
+}
+
+fn parts(mut key: &str) -> impl Iterator<Item = Part<'_>> {
+    std::iter::from_fn(move || {
+        let first = key.chars().next()?;
+        let digits = key.bytes().take_while(u8::is_ascii_digit).count();
+        let part;
+        (part, key) = key.split_at(digits.max(first.len_utf8()));
+        let significant = part.trim_start_matches('0');
+        Some(match digits {
+            0 if first.is_alphabetic() => Part::Letter(first),
+            0 => Part::Other(first),
+            _ => Part::Number(significant.len(), significant, digits),
+        })
+    })
 }
 
 #[cfg(test)]
@@ -239,6 +247,30 @@ mod tests {
             write(&object),
             "apiVersion: v1\ndata:\n  cut: |-\n    a\n    b\n  k: v\n  lines: |\n    a\n    b\nkind: ConfigMap\nmetadata:\n  creationTimestamp: \"2026-01-01T00:00:00Z\"\n  empty: []\n  finalizers:\n  - a/b\n  - c\n  labels:\n    app: x\n    tier: \"1\"\n  managedFields:\n  - apiVersion: v1\n    fieldsV1:\n      f:data:\n        .: {}\n        f:k: {}\n    time: \"2026-01-01T00:00:00Z\"\n"
         );
+    }
+
+    #[test]
+    fn keys_have_one_order_whatever_their_digits() {
+        let sorted = [
+            "", "$", "~", "0", "00", "1", "1b", "2", "2b", "12", "110txt", "221", "a", "a2", "a10",
+        ];
+        for (at, one) in sorted.iter().enumerate() {
+            for (other_at, other) in sorted.iter().enumerate() {
+                assert_eq!(parts(one).cmp(parts(other)), at.cmp(&other_at), "{one} {other}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_key_reads_back() {
+        for key in ["k".repeat(2_000), "\u{8}".repeat(300), "\u{8}".repeat(SIMPLE_KEY_BYTES_MAX)] {
+            for inner in [json!(1), json!("a\nb"), json!([1, 2]), json!({"a": 1, &key: {}})] {
+                let value = json!({&key: inner, "list": [{&key: inner, "z": 1}]});
+                let written = write(&value);
+                let read: Value = yaml::parse(written.as_bytes()).unwrap().node.into();
+                assert_eq!(read, value, "{written}");
+            }
+        }
     }
 
     #[test]
