@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kijabi_network::proxy::{Control, DnsServer};
 use kube::ResourceExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::{DNS, PROXY, Run, status};
@@ -111,17 +111,22 @@ async fn sync(
         status["podIP"] = json!(ip);
         status["podIPs"] = json!([{"ip": ip}]);
     }
-    // Lists merge by their key, so an address that the node had before must be named.
-    let before = pod.status.as_ref().and_then(|it| it.host_ip.as_ref());
-    if let Some(gone) = before.filter(|before| status["hostIP"] != **before) {
-        for list in ["hostIPs", "podIPs"] {
-            if let Some(list) = status.get_mut(list).and_then(serde_json::Value::as_array_mut) {
-                list.push(json!({"$patch": "delete", "ip": gone}));
+    drop_former_addresses(&mut status, &json!(pod.status));
+    let patch = json!({"metadata": metadata, "status": status});
+    node.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
+}
+
+/// Lists merge by their key, so a patch must name the addresses that the pod had before: the node's
+/// own, or one of a pod range that the node had before it joined again.
+fn drop_former_addresses(status: &mut Value, before: &Value) {
+    for field in ["hostIPs", "podIPs"] {
+        let Some(list) = status.get_mut(field).and_then(Value::as_array_mut) else { continue };
+        for former in before[field].as_array().into_iter().flatten() {
+            if !list.contains(former) {
+                list.push(json!({"$patch": "delete", "ip": former["ip"]}));
             }
         }
     }
-    let patch = json!({"metadata": metadata, "status": status});
-    node.source.patch_pod_status(NAMESPACE, &name, patch).await.map(drop)
 }
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {
@@ -173,6 +178,16 @@ mod tests {
         assert!(!is_addon(&pod("default", DNS, ADDON_IMAGE)));
         assert!(!is_addon(&pod(NAMESPACE, DNS, "coredns:1.13.1")));
         assert!(!is_addon(&pod(NAMESPACE, "etcd", ADDON_IMAGE)));
+    }
+
+    #[test]
+    fn an_address_of_a_former_pod_range_is_deleted() {
+        let host = json!([{"ip": "192.0.2.1"}]);
+        let before = json!({"hostIPs": host, "podIPs": [{"ip": "172.16.1.0"}]});
+        let mut status = json!({"hostIPs": host, "podIPs": [{"ip": "172.16.0.0"}]});
+        drop_former_addresses(&mut status, &before);
+        let own = json!([{"ip": "172.16.0.0"}, {"$patch": "delete", "ip": "172.16.1.0"}]);
+        assert_eq!(status, json!({"hostIPs": host, "podIPs": own}));
     }
 
     #[test]
