@@ -164,7 +164,8 @@ struct WrittenMetadata {
 impl ObjectSource for Kube {
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange> {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
-        let stream = watch::events("agent-pods", Api::<Pod>::all(self.client.clone()), config);
+        let pods = Api::<Pod>::all(self.client.clone());
+        let stream = watch::events_with("agent-pods", pods, config, kijabi_client::pods::decode);
         // A pod that cannot be decoded is passed on without a spec: it exists, and that is all we know.
         let pod = |pod: Decoded<Pod>| {
             pod.map_or_else(|meta| Pod { metadata: *meta, ..Pod::default() }, compact)
@@ -216,12 +217,12 @@ impl ObjectSource for Kube {
 
     fn watch_config_map(&self, ns: &str, name: &str) -> ObjectChanges<ConfigMap> {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), ns);
-        watcher::watch_object(maps, name).map_err(ApiError::from).boxed()
+        watch::object(maps, name).map_err(ApiError::from).boxed()
     }
 
     fn watch_secret(&self, ns: &str, name: &str) -> ObjectChanges<Secret> {
         let secrets = Api::<Secret>::namespaced(self.client.clone(), ns);
-        watcher::watch_object(secrets, name).map_err(ApiError::from).boxed()
+        watch::object(secrets, name).map_err(ApiError::from).boxed()
     }
 
     async fn resource_claim(&self, ns: &str, name: &str) -> Result<ResourceClaim, ApiError> {

@@ -10,14 +10,17 @@ pub mod declared_features;
 pub mod election;
 pub mod errors;
 pub mod events;
+pub mod json;
 pub mod limits;
 pub mod metrics;
 pub mod node_selector;
+pub mod pod_view;
 pub mod pods;
 pub mod quantity;
 pub mod queue;
 pub mod resource_claims;
 pub mod time;
+pub mod transport;
 pub mod volumes;
 pub mod watch;
 

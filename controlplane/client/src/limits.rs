@@ -4,6 +4,10 @@ use std::time::Duration;
 
 /// Objects asked for in one page of a list (client-go's page).
 pub const LIST_PAGE_OBJECTS: u32 = 500;
+/// Seconds after which the server is asked to end a watch, which is then opened again.
+pub const WATCH_SECONDS: u32 = 290;
+/// A watch that is silent for this much longer is taken for dead.
+pub const WATCH_SILENCE_MARGIN: Duration = Duration::from_secs(5);
 /// First wait after a watch failed.
 pub const WATCH_BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Longest wait between two attempts to watch.

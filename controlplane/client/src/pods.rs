@@ -1,6 +1,11 @@
-//! What the phase of a pod means.
+//! Decoding a pod, and what its phase means.
 
 use k8s_openapi::api::core::v1::Pod;
+
+/// A pod from its JSON. This crate is optimised for speed, and the roles for size.
+pub fn decode(text: &str) -> serde_json::Result<Pod> {
+    serde_json::from_str(text)
+}
 
 /// The pod's phase; empty if none is reported yet.
 pub fn phase_of(pod: &Pod) -> &str {

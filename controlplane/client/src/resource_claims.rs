@@ -1,6 +1,6 @@
 //! How pods refer to ResourceClaims. The scheduler, the controller and the node must agree on this.
 
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
 };
@@ -35,6 +35,13 @@ impl ClaimName {
 pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&PodResourceClaim, ClaimName)> {
     let entries = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref());
     let statuses = pod.status.as_ref().and_then(|it| it.resource_claim_statuses.as_deref());
+    named(entries, statuses)
+}
+
+pub(crate) fn named<'a>(
+    entries: Option<&'a [PodResourceClaim]>,
+    statuses: Option<&'a [PodResourceClaimStatus]>,
+) -> impl Iterator<Item = (&'a PodResourceClaim, ClaimName)> {
     entries.unwrap_or_default().iter().filter_map(move |entry| {
         let status = statuses.unwrap_or_default().iter().find(|status| status.name == entry.name);
         let name = match (&entry.resource_claim_name, status) {

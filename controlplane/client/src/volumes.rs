@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeSpec, Pod,
-    Volume,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    PersistentVolumeClaimVolumeSource, PersistentVolumeSpec, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{Selector, SelectorExt as _};
@@ -69,18 +69,28 @@ pub fn phase_of(volume: &PersistentVolume) -> &str {
 
 /// The claim that a pod's volume stands for, if it is one: named, or made for this pod alone.
 pub fn claim_name(pod: &str, volume: &Volume) -> Option<String> {
-    match &volume.persistent_volume_claim {
+    let source = volume.persistent_volume_claim.as_ref();
+    name_of_claim(pod, &volume.name, source, volume.ephemeral.is_some())
+}
+
+pub(crate) fn name_of_claim(
+    pod: &str,
+    volume: &str,
+    source: Option<&PersistentVolumeClaimVolumeSource>,
+    is_ephemeral: bool,
+) -> Option<String> {
+    match source {
         Some(source) => Some(source.claim_name.clone()),
-        None => volume.ephemeral.as_ref().map(|_| format!("{pod}-{}", volume.name)),
+        None => is_ephemeral.then(|| format!("{pod}-{volume}")),
     }
 }
 
 /// Whether a claim that has the name of a pod's own one was made for that pod.
-pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
+pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &impl kube::Resource) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     owners
         .filter(|owner| owner.controller == Some(true))
-        .any(|owner| Some(&owner.uid) == pod.metadata.uid.as_ref())
+        .any(|owner| Some(&owner.uid) == pod.meta().uid.as_ref())
 }
 
 /// Whether a volume is this claim's, or kept for it.

@@ -18,7 +18,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim,
     ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -30,7 +30,8 @@ use k8s_openapi::api::storage::v1::{
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_client::Cache;
-use kijabi_client::cache::{IndexFn, spawn_watch};
+use kijabi_client::cache::{IndexFn, compact, spawn_watch_with};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::{class_of_claim, class_of_volume, volume_of};
 use kijabi_common::tasks::Shutdown;
 use kijabi_credentials::token;
@@ -57,6 +58,11 @@ pub(crate) trait Watched:
     fn selection(client: Client) -> (Api<Self>, Config) {
         (Api::all(client), Config::default())
     }
+
+    /// What is kept of an object's JSON.
+    fn decode(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(text).map(compact)
+    }
 }
 
 type StartWatch = Box<dyn FnOnce(&Client, &Shutdown) + Send>;
@@ -80,7 +86,8 @@ pub(crate) struct Inputs<'a> {
 // === impl Caches ===
 
 impl Caches {
-    fn of<K: Watched>(&self) -> Arc<Cache<K>> {
+    /// The cache of a kind, for a controller that does not wait for its first list.
+    pub(crate) fn of<K: Watched>(&self) -> Arc<Cache<K>> {
         self.selected(K::NAME, K::selection)
     }
 
@@ -96,7 +103,7 @@ impl Caches {
             let watched = cache.clone();
             let start: StartWatch = Box::new(move |client: &Client, term: &Shutdown| {
                 let (api, config) = selection(client.clone());
-                spawn_watch(name, api, config, watched, term.clone());
+                spawn_watch_with(name, api, config, watched, term.clone(), K::decode);
             });
             Made { cache, start: Some(start) }
         });
@@ -148,7 +155,7 @@ impl<'a> Inputs<'a> {
 
 // === The kinds ===
 
-impl Watched for Pod {
+impl Watched for PodView {
     const NAME: &'static str = "controllers-pods";
 
     /// `owner` (uid of the controller), `orphan` (namespace, of pods without one), `node`, `claim`
@@ -160,6 +167,10 @@ impl Watched for Pod {
         ("claim", pods::claims_of),
         ("resourceclaim", pods::resource_claims_of),
     ];
+
+    fn decode(text: &str) -> serde_json::Result<Self> {
+        Self::decode(text)
+    }
 }
 
 impl Watched for PersistentVolumeClaim {

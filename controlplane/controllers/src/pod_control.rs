@@ -13,7 +13,9 @@ use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kijabi_client::Key;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
+use kube::core::{PartialObjectMeta, Request};
 use kube::{Client, Resource};
 use parking_lot::Mutex;
 
@@ -147,12 +149,12 @@ impl PodControl {
     ) -> Result<(), String> {
         let pod = pod.ok_or("the owner was deleted")?;
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
-        match self.api(owner).create(&PostParams::default(), &pod).await {
+        match self.post(owner, &pod).await {
             Ok(made) => {
                 if let Some((_, churn)) = self.owners.lock().get_mut(&Key::of(owner)) {
                     churn.created();
                 }
-                let name = made.metadata.name.unwrap_or_default();
+                let name = made.name.unwrap_or_default();
                 let message = self.wording.created(owner_name, &name);
                 self.events.note(owner, EventType::Normal, "SuccessfulCreate", "", message);
                 Ok(())
@@ -173,7 +175,7 @@ impl PodControl {
     pub(crate) async fn delete<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
-        pods: Vec<Arc<Pod>>,
+        pods: Vec<Arc<PodView>>,
     ) -> Result<(), String> {
         let uids = pods.iter().filter_map(|pod| pod.metadata.uid.clone());
         self.expectations.expect_deletions(&Key::of(owner), uids);
@@ -188,7 +190,7 @@ impl PodControl {
     async fn delete_one<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
-        pod: &Pod,
+        pod: &PodView,
     ) -> Result<(), String> {
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
         let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -215,7 +217,20 @@ impl PodControl {
         }
     }
 
-    fn api<O: Resource<DynamicType = ()>>(&self, owner: &O) -> Api<Pod> {
+    /// Returns the new pod's metadata; the rest is not decoded.
+    async fn post<O: Resource<DynamicType = ()>>(
+        &self,
+        owner: &O,
+        pod: &Pod,
+    ) -> kube::Result<ObjectMeta> {
+        let body = serde_json::to_vec(pod).map_err(kube::Error::SerdeError)?;
+        let request =
+            Request::new(self.api(owner).resource_url()).create(&PostParams::default(), body);
+        let made = self.client.request(request.map_err(kube::Error::BuildRequest)?).await;
+        made.map(|made: PartialObjectMeta<Pod>| made.metadata)
+    }
+
+    fn api<O: Resource<DynamicType = ()>>(&self, owner: &O) -> Api<PodView> {
         let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
         Api::namespaced(self.client.clone(), namespace)
     }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kube::Client;
 use kube::core::{Selector, SelectorExt as _};
@@ -46,17 +46,17 @@ pub(crate) fn subscribe<O: PodOwner>(
 ) {
     caches.of::<O>().feed(queue);
     let (owners, expected, to) = (caches.of::<O>(), expectations.clone(), queue.clone());
-    caches.of::<Pod>().subscribe(move |change| on_pod(change, &owners, &expected, &to));
+    caches.of::<PodView>().subscribe(move |change| on_pod(change, &owners, &expected, &to));
 }
 
 fn on_pod<O: PodOwner>(
-    change: &ObjectChange<Pod>,
+    change: &ObjectChange<PodView>,
     owners: &Cache<O>,
     expectations: &Expectations,
     queue: &WorkQueue<Key>,
 ) {
     let wake = |owner: Key| queue.add_after(owner, O::SETTLE);
-    let owner = |pod: &Option<Arc<Pod>>| {
+    let owner = |pod: &Option<Arc<PodView>>| {
         pod.as_ref().and_then(|pod| owner_of(&pod.metadata, owners)).map(|one| Key::of(&*one))
     };
     let (before, now) = (owner(&change.old), owner(&change.new));
@@ -110,9 +110,9 @@ pub(crate) fn selector_of<O: PodOwner>(owner: &O) -> Result<Selector, Error> {
 pub(crate) async fn claim_pods<O: PodOwner>(
     client: &Client,
     owner: &O,
-    pods: &Cache<Pod>,
-    worth_adopting: impl Fn(&Pod) -> bool,
-) -> Result<Vec<Arc<Pod>>, Error> {
+    pods: &Cache<PodView>,
+    worth_adopting: impl Fn(&PodView) -> bool,
+) -> Result<Vec<Arc<PodView>>, Error> {
     let selector = selector_of(owner)?;
     let meta = owner.meta();
     let orphans = pods.indexed("orphan", meta.namespace.as_deref().unwrap_or_default());
@@ -164,7 +164,7 @@ mod tests {
     fn the_set_waits_until_it_has_seen_its_own_work() {
         let (sets, expectations, queue) = (sets(), Expectations::default(), WorkQueue::new());
         let key = Key::new("default", "web");
-        let on = |old: Option<Arc<Pod>>, new: Option<Arc<Pod>>| {
+        let on = |old: Option<Arc<PodView>>, new: Option<Arc<PodView>>| {
             on_pod(&ObjectChange { old, new }, &sets, &expectations, &queue);
         };
         let (one, two) = (pod("1", json!({"owner": "rs"})), pod("2", json!({"owner": "rs"})));

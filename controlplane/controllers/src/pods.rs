@@ -6,36 +6,46 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::PodCondition;
 use k8s_openapi::jiff::Timestamp;
-pub(crate) use kijabi_client::pods::{has_ended as is_over, phase_of};
+use kijabi_client::Key;
+use kijabi_client::pod_view::PodView;
+use kijabi_client::pods::is_terminal;
 use kijabi_client::time::millis_between;
-use kijabi_client::volumes::claim_name;
-use kijabi_client::{Key, resource_claims};
+
+/// Its phase; empty if none is reported yet.
+pub(crate) fn phase_of(pod: &PodView) -> &str {
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+}
+
+/// Whether it never runs again.
+pub(crate) fn is_over(pod: &PodView) -> bool {
+    is_terminal(Some(phase_of(pod)))
+}
 
 /// Whether it is to run on: neither over nor being deleted.
-pub(crate) fn is_active(pod: &Pod) -> bool {
+pub(crate) fn is_active(pod: &PodView) -> bool {
     !is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 /// The condition of this type.
-pub(crate) fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
+pub(crate) fn condition<'a>(pod: &'a PodView, type_: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == type_)
 }
 
 /// Whether it serves.
-pub(crate) fn is_ready(pod: &Pod) -> bool {
+pub(crate) fn is_ready(pod: &PodView) -> bool {
     condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
 }
 
 /// Since when it serves.
-pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
+pub(crate) fn ready_since(pod: &PodView) -> Option<Timestamp> {
     let ready = condition(pod, "Ready").filter(|condition| condition.status == "True")?;
     ready.last_transition_time.as_ref().map(|at| at.0)
 }
 
 /// Whether it has served for at least `seconds`.
-pub(crate) fn is_available(pod: &Pod, seconds: i32, now: Timestamp) -> bool {
+pub(crate) fn is_available(pod: &PodView, seconds: i32, now: Timestamp) -> bool {
     if !is_ready(pod) {
         return false;
     }
@@ -45,7 +55,11 @@ pub(crate) fn is_available(pod: &Pod, seconds: i32, now: Timestamp) -> bool {
 }
 
 /// When the next of `pods` that serves has done so for `seconds`.
-pub(crate) fn next_available(pods: &[Arc<Pod>], seconds: i32, now: Timestamp) -> Option<Duration> {
+pub(crate) fn next_available(
+    pods: &[Arc<PodView>],
+    seconds: i32,
+    now: Timestamp,
+) -> Option<Duration> {
     pods.iter()
         .filter(|pod| is_active(pod) && is_ready(pod) && !is_available(pod, seconds, now))
         .filter_map(|pod| {
@@ -56,35 +70,35 @@ pub(crate) fn next_available(pods: &[Arc<Pod>], seconds: i32, now: Timestamp) ->
 }
 
 /// Restarts of its containers: the most of any one.
-pub(crate) fn restarts_of(pod: &Pod) -> i32 {
+pub(crate) fn restarts_of(pod: &PodView) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
 /// The name of its node, empty if it has none.
-pub(crate) fn node_of(pod: &Pod) -> &str {
+pub(crate) fn node_of(pod: &PodView) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
 /// When it was made.
-pub(crate) fn created(pod: &Pod) -> Option<Timestamp> {
+pub(crate) fn created(pod: &PodView) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|at| at.0)
 }
 
 /// `namespace/name` of each claim that a pod uses.
-pub(crate) fn claims_of(pod: &Pod) -> Vec<String> {
+pub(crate) fn claims_of(pod: &PodView) -> Vec<String> {
     let Key { namespace, name } = Key::of(pod);
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes
-        .filter_map(|volume| claim_name(&name, volume))
+        .filter_map(|volume| volume.claim_name(&name))
         .map(|claim| Key::new(namespace.clone(), claim).to_string())
         .collect()
 }
 
 /// The index of pods by `namespace/name` of the claims and templates they use.
-pub(crate) fn resource_claims_of(pod: &Pod) -> Vec<String> {
+pub(crate) fn resource_claims_of(pod: &PodView) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let references = resource_claims::claims_of(pod).filter_map(|(entry, name)| {
+    let references = pod.resource_claims().filter_map(|(entry, name)| {
         let name = name.get().or(entry.resource_claim_template_name.as_deref())?;
         Some(format!("{namespace}/{name}"))
     });

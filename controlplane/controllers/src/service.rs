@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kijabi_client::pod_view::{Container, PodView};
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 
 use crate::pods::{is_over, is_ready, node_of};
@@ -25,7 +26,7 @@ pub(crate) fn selector_of(service: &Service) -> Option<&BTreeMap<String, String>
 }
 
 /// Whether `service` selects a pod with these labels.
-pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
+pub(crate) fn selects(service: &Service, pod: &PodView) -> bool {
     let labels = pod.metadata.labels.as_ref();
     selector_of(service).is_some_and(|selector| {
         selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
@@ -48,13 +49,13 @@ pub(crate) fn ports_of(service: &Service) -> &[ServicePort] {
 }
 
 /// The pod's IPv4 address, if it has one and is not over.
-pub(crate) fn address_of(pod: &Pod) -> Option<&str> {
+pub(crate) fn address_of(pod: &PodView) -> Option<&str> {
     let address = pod.status.as_ref()?.pod_ip.as_deref().filter(|address| !address.is_empty())?;
     (!is_over(pod)).then_some(address)
 }
 
 /// The name the pod is known by below the Service's own, if it asked for one.
-pub(crate) fn hostname_of<'a>(pod: &'a Pod, service: &Service) -> Option<&'a str> {
+pub(crate) fn hostname_of<'a>(pod: &'a PodView, service: &Service) -> Option<&'a str> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.as_deref().filter(|hostname| !hostname.is_empty())?;
     (spec.subdomain.as_deref() == service.metadata.name.as_deref()).then_some(hostname)
@@ -65,7 +66,7 @@ fn protocol(protocol: Option<&String>) -> &str {
 }
 
 /// The number of the pod's port that `port` leads to, if the pod has it.
-pub(crate) fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
+pub(crate) fn target_port(pod: &PodView, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
         Some(IntOrString::Int(0)) => return Some(port.port),
@@ -107,7 +108,7 @@ pub(crate) fn selector_index(service: &Service) -> Vec<String> {
 
 /// The Services that select `pod`. The index is walked like a trie, along the pod's labels only, so
 /// other Services cost nothing even if they share a label.
-fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
+fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Service>> {
     let mut found = Vec::new();
     let mut prefixes = vec![format!("{} ", Key::of(pod).namespace)];
     for (key, value) in pod.metadata.labels.iter().flatten() {
@@ -122,13 +123,13 @@ fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
 
 /// Wakes the Services a changed pod concerns: those that selected it before or select it now.
 pub(crate) fn wake_on_pods(
-    pods: &Cache<Pod>,
+    pods: &Cache<PodView>,
     services: &Arc<Cache<Service>>,
     queue: &Arc<WorkQueue<Key>>,
 ) {
     let (services, queue) = (services.clone(), queue.clone());
-    pods.subscribe(move |change: &ObjectChange<Pod>| {
-        let shown = |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| shown(pod));
+    pods.subscribe(move |change: &ObjectChange<PodView>| {
+        let shown = |pod: &Option<Arc<PodView>>| pod.as_ref().map(|pod| shown(pod));
         if shown(&change.old) == shown(&change.new) {
             return;
         }
@@ -143,7 +144,7 @@ pub(crate) fn wake_on_pods(
 /// All of a pod that endpoints show; a change of anything else wakes nobody.
 type Shown = (Option<String>, bool, bool, bool, String, Option<BTreeMap<String, String>>);
 
-fn shown(pod: &Pod) -> Shown {
+fn shown(pod: &PodView) -> Shown {
     (
         pod.status.as_ref().and_then(|status| status.pod_ip.clone()),
         is_over(pod),
@@ -174,7 +175,7 @@ mod tests {
         }
         for number in 0..27 {
             let pod = json!({"metadata": {"namespace": "n", "labels": labels(number)}});
-            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let pod: PodView = serde_json::from_value(pod).unwrap();
             let (mut found, mut expected) =
                 (selecting(&services, &pod), services.in_namespace("n"));
             found.sort_by_key(|it| Key::of(&**it));
@@ -185,7 +186,7 @@ mod tests {
 
     #[test]
     fn which_port_of_the_pod_is_meant() {
-        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "ports": [
+        let pod: PodView = serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "ports": [
             {"name": "web", "containerPort": 8080}, {"name": "dns", "containerPort": 53, "protocol": "UDP"}]}]}}))
         .unwrap();
         for (target, udp, expected) in [

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use serde_json::{Value, json};
 
 /// A point in time, in seconds.
@@ -18,7 +19,7 @@ pub(crate) fn time(second: i64) -> Value {
 
 /// A pod `pod-<uid>`. `extra`: node, phase, ready (since), cost, restarts, created, labels, deleted,
 /// owner (uid of its ReplicaSet), ip.
-pub(crate) fn pod(uid: &str, extra: Value) -> Arc<Pod> {
+pub(crate) fn pod(uid: &str, extra: Value) -> Arc<PodView> {
     let get = |key: &str| extra.get(key).cloned();
     let second = |key: &str| get(key).and_then(|value| value.as_i64());
     let cost = get("cost")
@@ -44,6 +45,11 @@ pub(crate) fn pod(uid: &str, extra: Value) -> Arc<Pod> {
         }))
         .unwrap(),
     )
+}
+
+/// What the cache has of a pod.
+pub(crate) fn view(pod: &Pod) -> PodView {
+    PodView::decode(&json!(pod).to_string()).unwrap()
 }
 
 /// A request for a certificate in PEM, with a key that is thrown away.
@@ -119,8 +125,8 @@ impl Extremes {
     }
 
     /// Gives a pod a name and any state.
-    pub(crate) fn pod(&mut self, pod: &Pod, name: &str) -> Arc<Pod> {
-        let mut pod = json!(pod);
+    pub(crate) fn pod(&mut self, pod: &PodView, name: &str) -> Arc<PodView> {
+        let mut pod = json!({"metadata": pod.metadata, "spec": pod.spec});
         (pod["metadata"]["name"], pod["metadata"]["uid"]) = (json!(name), json!(name));
         pod["metadata"]["creationTimestamp"] = self.time();
         if self.of(&[false, false, true]) {

@@ -203,7 +203,7 @@ async fn ensure_class(client: &kube::Client) {
             let notes = json!({annotation: is_first.to_string()});
             let class = json!({"metadata": {"name": CLASS, "annotations": notes},
                 "spec": {"controller": CONTROLLER}});
-            let class = serde_json::from_value(class).expect("it is an IngressClass");
+            let class = kijabi_client::json::decode(&class).expect("it is an IngressClass");
             api.create(&PostParams::default(), &class).await
         };
         match made.await {

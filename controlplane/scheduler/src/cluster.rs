@@ -123,6 +123,15 @@ impl Cluster {
         }
     }
 
+    /// The same from a newer form of the pod, which is shared from now on if `old` was.
+    pub(crate) fn refresh(&mut self, old: &Arc<PodInfo>, new: &Arc<PodInfo>) {
+        let node = self.placements.get(&new.uid).and_then(|one| self.nodes[one.slot].as_mut());
+        match node.and_then(|node| node.pods.get_mut(&new.uid)) {
+            Some(pod) if Arc::ptr_eq(pod, old) => *pod = new.clone(),
+            _ => self.set_started(&new.uid, new.started),
+        }
+    }
+
     /// Takes note that a pod has to go to make room; the watch has the last word.
     pub fn expect_end(&mut self, uid: &str) {
         let Some(&Placement { slot, assumed }) = self.placements.get(uid) else { return };

@@ -30,6 +30,7 @@ mod testing;
 mod topology;
 mod volumes;
 mod watch;
+mod watched_pod;
 
 use std::sync::Arc;
 
@@ -70,6 +71,18 @@ pub enum Error {
 
 /// Runs the scheduler until `shutdown`: waits to be leader, places pods while it is.
 pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    run_boxed(options, shutdown).await
+}
+
+/// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
+fn run_boxed(
+    options: Options,
+    shutdown: Shutdown,
+) -> futures::future::BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_here(options, shutdown))
+}
+
+async fn run_here(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }

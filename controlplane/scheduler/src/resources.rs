@@ -120,11 +120,6 @@ pub fn requests_of(pod: &Pod) -> Resources {
     requests
 }
 
-/// Whether the node has changed the requests of a pod's containers.
-pub(crate) fn was_resized(old: &Pod, new: &Pod) -> bool {
-    actuated(old).next().is_some() && actuated(old).ne(actuated(new))
-}
-
 fn actuated(pod: &Pod) -> impl Iterator<Item = &Amounts> {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
     statuses.filter_map(|one| one.resources.as_ref()?.requests.as_ref())
@@ -255,6 +250,5 @@ let mut pod = crate::testing::pod_object("p", serde_json::json!({"cpu": "1"}));
 let status = serde_json::json!({"containerStatuses": [{"resources": {"requests": {"cpu": cpu}}}]});
 pod.status = serde_json::from_value(status).unwrap(); pod });
         assert_eq!((requests_of(&old).cpu_millis, requests_of(&new).cpu_millis), (2_000, 1_000));
-        assert!(was_resized(&old, &new) && !was_resized(&new, &new));
     }
 }

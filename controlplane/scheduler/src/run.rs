@@ -26,6 +26,7 @@ use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::preemption::Preemption;
 use crate::queue::{Attempt, Event, Queue};
 use crate::schedule::{self, Advice, Next, Unschedulable};
+use crate::watched_pod::WatchedPod;
 use crate::{Config, Options, limits, metrics, volumes, watch};
 
 /// What the loop and the watches share.
@@ -197,8 +198,13 @@ fn decide(
 // === impl Term ===
 
 impl Term {
-    /// The API object of `pod`, if it is still that one.
+    /// The API object of a pod that waits, if it is still that one.
     fn object(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
+        self.watched(pod)?.whole.clone()
+    }
+
+    /// What the watch has of `pod`, if it is still that one.
+    fn watched(&self, pod: &PodInfo) -> Option<Arc<WatchedPod>> {
         let object = self.objects.pods.get(&pod.key)?;
         (object.metadata.uid.as_deref() == Some(pod.uid.as_str())).then_some(object)
     }
@@ -225,7 +231,7 @@ impl Term {
     fn note(
         &self,
         pod: &PodInfo,
-        object: &Pod,
+        object: &impl kube::Resource<DynamicType = ()>,
         (kind, reason, action): Happening,
         mut message: String,
     ) {
@@ -245,7 +251,7 @@ impl Term {
         self.shared.state.lock().queue.failed(&pod.uid, clock::now());
         self.shared.wake.notify_one();
         let Some(object) = self.object(pod) else { return };
-        self.note(pod, &object, FAILED, message.clone());
+        self.note(pod, &*object, FAILED, message.clone());
         self.write_condition(&object, "SchedulerError", &message, nominated_node(&object)).await;
     }
 
@@ -328,9 +334,9 @@ impl Term {
             Ok(()) => {
                 self.shared.state.lock().queue.remove(&pod.uid);
                 metrics::attempted(&pod.profile.name, "scheduled", attempt);
-                if let Some(object) = self.object(pod) {
+                if let Some(object) = self.watched(pod) {
                     let message = format!("Successfully assigned {} to {node}", pod.key);
-                    self.note(pod, &object, SCHEDULED, message);
+                    self.note(pod, &*object, SCHEDULED, message);
                 }
             }
             Err(message) => {
@@ -361,7 +367,7 @@ impl Term {
             },
         };
         let params = PostParams::default();
-        let _: serde_json::Value =
+        let _: serde::de::IgnoredAny =
             api.create_subresource("binding", &pod.key.name, &params, &binding).await?;
         Ok(())
     }
@@ -369,7 +375,7 @@ impl Term {
     async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
-        self.note(pod, &object, FAILED, refused.message.clone());
+        self.note(pod, &*object, FAILED, refused.message.clone());
         let present = nominated_node(&object);
         let nominated = match &refused.next {
             Next::Wait => present,
@@ -406,11 +412,11 @@ impl Term {
     }
 
     async fn end_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
-        let Some(object) = self.object(victim) else { return };
+        let Some(object) = self.watched(victim) else { return };
         match self.end(&pod.profile.name, victim, &object).await {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {}", pod.uid, plan.node);
-                self.note(pod, &object, PREEMPTED, message);
+                self.note(pod, &*object, PREEMPTED, message);
             }
             Err(error) => {
                 let error = message_of(&error);
@@ -427,7 +433,12 @@ impl Term {
         }
     }
 
-    async fn end(&self, scheduler: &str, victim: &PodInfo, object: &Pod) -> kube::Result<()> {
+    async fn end(
+        &self,
+        scheduler: &str,
+        victim: &PodInfo,
+        object: &WatchedPod,
+    ) -> kube::Result<()> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &victim.key.namespace);
         if !(victim.preempted && victim.terminating) {
             let condition = json!({

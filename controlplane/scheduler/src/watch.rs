@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod, ReplicationController, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::serde::de::DeserializeOwned;
-use kijabi_client::cache::spawn_watch;
-use kijabi_client::pods::has_ended as is_over;
-use kijabi_client::resource_claims::claims_of;
+use kijabi_client::cache::{spawn_watch, spawn_watch_with};
 use kijabi_client::{Cache, Key, ObjectChange};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
@@ -21,43 +19,42 @@ use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
 
 use crate::cluster::Cluster;
-use crate::config::{DEFAULT_NAME, Profile};
 use crate::hints;
 use crate::plugins::dynamic_resources;
-use crate::pod::{PodInfo, started};
+use crate::pod::PodInfo;
 use crate::queue::Event;
 use crate::run::{Shared, State};
 use crate::storage::Storage;
+use crate::watched_pod::WatchedPod;
 
 /// The API objects behind the snapshot, for events and extenders.
 pub(crate) struct Objects {
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<WatchedPod>>,
     pub(crate) nodes: Arc<Cache<Node>>,
 }
 
 /// Starts all watches and waits until each has listed once.
 pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown) -> Objects {
     macro_rules! follow {
-        ($name:literal, $fields:expr, $handler:ident $(, $argument:ident)?) => {{
+        ($name:literal, $handler:ident $(, $argument:ident)?) => {{
             let (cache, to) = (Cache::new(&[]), shared.clone());
             cache.subscribe(move |change| $handler(&to, change $(, $argument)?));
-            let config = watcher::Config { field_selector: $fields, ..Default::default() };
+            let config = watcher::Config::default();
             spawn_watch($name, Api::all(client.clone()), config, cache.clone(), term.clone());
             cache
         }};
     }
-    let nodes = follow!("scheduler-nodes", None, on_node);
-    let unfinished = "status.phase!=Succeeded,status.phase!=Failed".to_owned();
-    let pods = follow!("scheduler-pods", Some(unfinished), on_pod);
+    let nodes = follow!("scheduler-nodes", on_node);
+    let pods = watch_pods(client, shared, term);
     let all = [
         nodes.synced(),
         pods.synced(),
-        follow!("scheduler-services", None, on_service).synced(),
-        follow!("scheduler-replicasets", None, on_owner, of_replica_set).synced(),
-        follow!("scheduler-statefulsets", None, on_owner, of_stateful_set).synced(),
-        follow!("scheduler-replicationcontrollers", None, on_owner, of_controller).synced(),
-        follow!("scheduler-namespaces", None, on_namespace).synced(),
-        follow!("scheduler-budgets", None, on_budget).synced(),
+        follow!("scheduler-services", on_service).synced(),
+        follow!("scheduler-replicasets", on_owner, of_replica_set).synced(),
+        follow!("scheduler-statefulsets", on_owner, of_stateful_set).synced(),
+        follow!("scheduler-replicationcontrollers", on_owner, of_controller).synced(),
+        follow!("scheduler-namespaces", on_namespace).synced(),
+        follow!("scheduler-budgets", on_budget).synced(),
         watch_storage("scheduler-claims", client, shared, term, |it| &mut it.claims),
         watch_storage("scheduler-volumes", client, shared, term, |it| &mut it.volumes),
         watch_storage("scheduler-storageclasses", client, shared, term, |it| &mut it.classes),
@@ -76,6 +73,17 @@ pub(crate) async fn start(client: &Client, shared: &Arc<Shared>, term: &Shutdown
         () = listed => {}
     }
     Objects { pods, nodes }
+}
+
+fn watch_pods(client: &Client, shared: &Arc<Shared>, term: &Shutdown) -> Arc<Cache<WatchedPod>> {
+    let (cache, to) = (Cache::new(&[]), shared.clone());
+    cache.subscribe(move |change| on_pod(&to, change));
+    let unfinished =
+        watcher::Config::default().fields("status.phase!=Succeeded,status.phase!=Failed");
+    let (api, known, shared) = (Api::all(client.clone()), cache.clone(), shared.clone());
+    let decode = move |text: &str| WatchedPod::decode(text, &known, &shared.config);
+    spawn_watch_with("scheduler-pods", api, unfinished, cache.clone(), term.clone(), decode);
+    cache
 }
 
 fn on_node(shared: &Shared, change: &ObjectChange<Node>) {
@@ -97,70 +105,36 @@ fn on_node(shared: &Shared, change: &ObjectChange<Node>) {
     shared.wake.notify_one();
 }
 
-/// The profile that the pod asks for; none if another scheduler is meant.
-fn profile_of(shared: &Shared, pod: &Pod) -> Option<Arc<Profile>> {
-    let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
-    shared.config.profiles.get(name.unwrap_or(DEFAULT_NAME)).cloned()
-}
-
-/// Whether a change of a pod without a node may matter to where it fits.
-fn matters(change: &ObjectChange<Pod>) -> bool {
-    match (&change.old, &change.new) {
-        (Some(old), Some(new)) => {
-            old.spec != new.spec
-                || old.metadata.labels != new.metadata.labels
-                || crate::resources::was_resized(old, new)
-                || claims_of(old).ne(claims_of(new))
-        }
-        _ => true,
-    }
-}
-
-/// Whether a placed pod only reported on itself, which most changes are.
-fn is_only_a_report(change: &ObjectChange<Pod>) -> bool {
-    let (Some(old), Some(new)) = (&change.old, &change.new) else { return false };
-    let is_placed = new.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-    is_placed
-        && !matters(change)
-        && old.metadata.deletion_timestamp.is_some() == new.metadata.deletion_timestamp.is_some()
-        && is_over(old) == is_over(new)
-}
-
-fn on_pod(shared: &Shared, change: &ObjectChange<Pod>) {
-    let pod = change.latest();
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    if is_only_a_report(change) {
-        if change.old.as_deref().map(started) != Some(started(pod)) {
-            shared.state.lock().cluster.set_started(uid, started(pod));
+fn on_pod(shared: &Shared, change: &ObjectChange<WatchedPod>) {
+    let (pod, old) = (change.latest(), change.old.as_deref());
+    let info = &pod.info;
+    if let (Some(old), Some(new)) = (old, &change.new)
+        && new.only_reports_since(old)
+    {
+        if !Arc::ptr_eq(&old.info, info) {
+            shared.state.lock().cluster.refresh(&old.info, info);
         }
         return;
     }
-    let now = clock::now();
-    let gone = change.new.is_none() || is_over(pod);
-    let profile = profile_of(shared, pod);
-    let info = PodInfo::compile_for(pod, profile.clone().unwrap_or_else(Profile::standard));
+    let (uid, now) = (info.uid.as_str(), clock::now());
+    let matters = old.is_none_or(|old| pod.matters_since(old));
     let mut state = shared.state.lock();
     let state = &mut *state;
-    if gone {
+    if change.new.is_none() || pod.is_over {
         state.queue.remove(uid);
         let released = state.cluster.release(uid);
         if state.cluster.remove(uid) || released {
-            notice_removed(state, &info);
+            notice_removed(state, info);
         }
-    } else if let Some(node) = info.node_name.clone() {
+    } else if let Some(node) = &info.node_name {
         state.queue.remove(uid);
-
-        state.cluster.place(info.clone(), &node);
+        state.cluster.place(info.clone(), node);
         state.queue.notice_if(Event::PodPlaced, now, |pod, by| {
-            hints::pod_placed(pod, by, &state.cluster, &info)
+            hints::pod_placed(pod, by, &state.cluster, info)
         });
         // Resized or relabelled: what it was before is gone.
-        let was_placed =
-            |old: &&Pod| old.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-        if let Some(old) = change.old.as_deref().filter(was_placed)
-            && matters(change)
-        {
-            notice_removed(state, &PodInfo::compile(old));
+        if let Some(old) = old.filter(|old| matters && old.info.node_name.is_some()) {
+            notice_removed(state, &old.info);
         }
     } else if info.terminating {
         state.queue.remove(uid);
@@ -168,9 +142,9 @@ fn on_pod(shared: &Shared, change: &ObjectChange<Pod>) {
             // What was kept for it is free.
             state.queue.notice(Event::PodRemoved, now);
         }
-    } else if profile.is_some() && !state.cluster.holds(uid) {
-        follow_promise(&mut state.cluster, change, &info);
-        state.queue.upsert(info, matters(change));
+    } else if pod.is_ours && !state.cluster.holds(uid) {
+        follow_promise(&mut state.cluster, old.and_then(|old| old.info.nominated.as_deref()), info);
+        state.queue.upsert(info.clone(), matters);
     }
     shared.wake.notify_one();
 }
@@ -182,12 +156,10 @@ fn notice_removed(State { cluster, queue }: &mut State, gone: &PodInfo) {
 }
 
 /// What the API says of a pod's nominated node, if that is news: our own decisions are ahead of it.
-fn follow_promise(cluster: &mut Cluster, change: &ObjectChange<Pod>, info: &Arc<PodInfo>) {
-    let before = change.old.as_ref().and_then(|pod| pod.status.as_ref());
-    let before = before.and_then(|status| status.nominated_node_name.as_deref());
+fn follow_promise(cluster: &mut Cluster, before: Option<&str>, info: &Arc<PodInfo>) {
     match &info.nominated {
         Some(node) if before != Some(node) => cluster.promise(info.clone(), node),
-        None if before.is_some_and(|node| !node.is_empty()) => drop(cluster.release(&info.uid)),
+        None if before.is_some() => drop(cluster.release(&info.uid)),
         _ => {}
     }
 }
@@ -297,29 +269,30 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn pod(version: u32, extra: Value) -> Arc<Pod> {
+    fn pod(version: u32, extra: Value) -> Value {
         let get = |key: &str| extra.get(key).cloned();
-        Arc::new(
-            serde_json::from_value(json!({
-                "metadata": {"namespace": "default", "name": "p", "uid": "u",
-                    "resourceVersion": version.to_string(), "deletionTimestamp": get("deleted"),
-                    "labels": get("labels")},
-                "spec": {"containers": [], "nodeName": get("node"), "schedulerName": get("scheduler")},
-                "status": {"phase": get("phase")},
-            }))
-            .unwrap(),
-        )
+        json!({
+                        "metadata": {"namespace": "default", "name": "p", "uid": "u",
+                            "resourceVersion": version.to_string(), "deletionTimestamp": get("deleted"),
+                            "labels": get("labels")},
+                        "spec": {"containers": [], "nodeName": get("node"), "schedulerName": get("scheduler")},
+                        "status": {"phase": get("phase")},
+        })
     }
 
     /// Tells the pod's story version by version; after each, where it is: queued, placed or neither.
     fn told(versions: &[Value]) -> Vec<&'static str> {
-        let shared = Shared::default();
-        let mut old = None;
+        let (shared, cache) = (Arc::new(Shared::default()), Cache::new(&[]));
+        let to = shared.clone();
+        cache.subscribe(move |change| on_pod(&to, change));
         let mut places = Vec::new();
         for (number, version) in versions.iter().enumerate() {
-            let new = (!version.is_null()).then(|| pod(number as u32, version.clone()));
-            on_pod(&shared, &ObjectChange { old: old.take(), new: new.clone() });
-            old = new;
+            if version.is_null() {
+                cache.remove(&Key::new("default", "p"));
+            } else {
+                let text = pod(number as u32, version.clone()).to_string();
+                cache.upsert(WatchedPod::decode(&text, &cache, &shared.config).unwrap());
+            }
             let state = shared.state.lock();
             places.push(match (state.queue.lengths().0, state.cluster.holds("u")) {
                 (0, false) => "nowhere",
@@ -350,10 +323,15 @@ mod tests {
         }
     }
 
+    fn watched(version: u32, extra: Value) -> Arc<WatchedPod> {
+        let (text, config) = (pod(version, extra).to_string(), crate::Config::default());
+        Arc::new(WatchedPod::decode(&text, &Cache::new(&[]), &config).unwrap())
+    }
+
     #[test]
     fn a_pod_we_assumed_is_not_queued_again_by_a_watch_that_lags() {
         let shared = Shared::default();
-        let first = pod(1, json!({}));
+        let first = watched(1, json!({}));
         on_pod(&shared, &ObjectChange { old: None, new: Some(first.clone()) });
         let mut state = shared.state.lock();
         let taken = state.queue.pop(clock::now()).unwrap();
@@ -362,7 +340,10 @@ mod tests {
         drop(state);
         on_pod(
             &shared,
-            &ObjectChange { old: Some(first), new: Some(pod(2, json!({"labels": {"a": "b"}}))) },
+            &ObjectChange {
+                old: Some(first),
+                new: Some(watched(2, json!({"labels": {"a": "b"}}))),
+            },
         );
         let state = shared.state.lock();
         assert_eq!((state.queue.lengths(), state.cluster.holds("u")), ((0, 0, 0), true));
@@ -372,7 +353,7 @@ mod tests {
     fn what_was_promised_to_a_deleted_pod_is_free_for_others() {
         for end in [Value::Null, json!({"deleted": "2026-01-01T00:00:00Z"})] {
             let shared = Shared::default();
-            let first = pod(1, json!({}));
+            let first = watched(1, json!({}));
             on_pod(&shared, &ObjectChange { old: None, new: Some(first.clone()) });
             let other = crate::testing::pod("other", json!({}));
             let mut state = shared.state.lock();
@@ -385,7 +366,7 @@ mod tests {
             state.cluster.promise(taken, "n");
             assert_eq!(state.queue.lengths(), (0, 0, 1));
             drop(state);
-            let new = (!end.is_null()).then(|| pod(2, end));
+            let new = (!end.is_null()).then(|| watched(2, end));
             on_pod(&shared, &ObjectChange { old: Some(first), new });
             let state = shared.state.lock();
             assert_eq!((state.cluster.promised("u"), state.queue.lengths()), (None, (0, 1, 0)));

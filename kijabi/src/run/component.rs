@@ -88,7 +88,8 @@ async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<
 
 /// A role's client: its watches notice a server that has vanished without closing them.
 pub(crate) fn connect(config: kube::Config, of: Option<Component>) -> anyhow::Result<Client> {
-    super::transport::client(&config, of, drop_managed_fields)
+    kijabi_client::transport::client(&config, of, drop_managed_fields)
+        .map_err(anyhow::Error::from_boxed)
         .context("the kubeconfig cannot be used")
 }
 

@@ -15,8 +15,7 @@ use kijabi_apiserver::ApiServer;
 use kijabi_common::backoff::Backoff;
 use kijabi_pki::write_private;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, watch_object};
+use kube::runtime::watcher;
 use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -42,7 +41,7 @@ async fn follow<K>(api: Api<K>, name: &str, act: impl AsyncFn(Option<&K>) -> any
 where
     K: kube::Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
-    let mut changes = watch_object(api, name).default_backoff().boxed();
+    let mut changes = kijabi_client::watch::object_paced(api, name);
     let (mut latest, mut failures) = (None, 0);
     loop {
         tokio::select! {

@@ -1,7 +1,6 @@
 //! Running roles: one by itself, all of one machine, or a whole cluster in this process.
 
 pub(crate) mod balancer;
-mod calls;
 mod chores;
 pub(crate) mod clients;
 pub(crate) mod component;
@@ -17,6 +16,5 @@ pub(crate) mod roles;
 pub(crate) mod servers;
 pub(crate) mod serving;
 pub(crate) mod stored;
-mod transport;
 pub(crate) mod up;
 pub(crate) mod vitals;

@@ -11,8 +11,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::write_private;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::watch_object;
+use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 
 use super::balancer::Balancer;
@@ -51,19 +50,20 @@ impl Servers {
     /// Tells the balancer of every change until the shutdown.
     pub(crate) async fn follow(self, client: Client, balancer: Balancer, shutdown: Shutdown) {
         let slices: Api<EndpointSlice> = Api::namespaced(client, "default");
-        let mut changes = watch_object(slices, "kubernetes").default_backoff().boxed();
+        // Its waits after an outage are short: the one server that is known may soon be replaced.
+        let only = Config::default().fields("metadata.name=kubernetes");
+        let mut changes = kijabi_client::watch::events("api-servers", slices, only);
         loop {
             let change = tokio::select! {
                 () = shutdown.wait() => return,
                 change = changes.next() => change,
             };
             match change {
-                Some(Ok(Some(slice))) => self.take(&addresses(&slice), &balancer),
-                // A cluster always has API servers: one of them is answering.
-                Some(Ok(None)) => {}
-                Some(Err(error)) => {
-                    tracing::debug!(%error, "the API servers' addresses cannot be watched");
+                Some(Event::InitApply(Ok(slice)) | Event::Apply(Ok(slice))) => {
+                    self.take(&addresses(&slice), &balancer);
                 }
+                // A cluster always has API servers: one of them is answering.
+                Some(_) => {}
                 None => return,
             }
         }

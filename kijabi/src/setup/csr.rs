@@ -13,8 +13,6 @@ use k8s_openapi::api::certificates::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::watch_object;
 use kube::{Api, Client};
 use rcgen::{CertificateParams, DnType, KeyPair};
 
@@ -63,7 +61,7 @@ pub(crate) async fn sign(client: &Client, node: &str, purpose: Purpose) -> anyho
         .await
         .context("cannot create the CertificateSigningRequest")?;
     let name = created.metadata.name.context("the request has no name")?;
-    let mut changes = watch_object(requests, &name).default_backoff().boxed();
+    let mut changes = kijabi_client::watch::object_paced(requests, &name);
     let answer = async {
         while let Some(change) = changes.next().await {
             // Errors of the watch pass: it is tried again.

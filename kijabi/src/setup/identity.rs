@@ -226,7 +226,7 @@ async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     if nodes.get_opt(name).await.context("cannot get the Node")?.is_none() {
         // A node may set its taints only when it registers.
         let spec = json!({"taints": settings.taints()?});
-        let node = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}));
+        let node = kijabi_client::json::decode(&json!({"metadata": {"name": name}, "spec": spec}));
         let node: Node = node.context("a name makes a Node")?;
         nodes.create(&PostParams::default(), &node).await.context("cannot register the Node")?;
     }

@@ -22,7 +22,7 @@ fn product() -> Vec<(String, String)> {
 /// What a copy would contain, the paths where that may stand, and what to use instead.
 const RULES: &[(&[&str], &[&str], &str)] = &[
     (&["\"Ki\" =>"], &["controlplane/model/"], "kijabi_model::quantity"),
-    (&["watcher::watcher("], &["controlplane/client/src/watch.rs"], "kijabi_client::watch"),
+    (&["watcher::watcher(", "watch_object(", "default_backoff("], &[], "kijabi_client::watch"),
     (&["from_custom_kubeconfig"], &["controlplane/client/"], "kijabi_client::direct_config"),
     (&["first_timestamp:", "event_time:"], &["controlplane/client/"], "kijabi_client::events"),
     (

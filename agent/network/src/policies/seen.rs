@@ -3,11 +3,9 @@
 //! Owns: the few fields that are kept of every pod of the cluster; whole pods would take ten times the
 //! memory on each node.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::pods::is_terminal;
@@ -75,34 +73,7 @@ pub(super) struct Member {
 
 // === impl SeenPod ===
 
-impl kube::Resource for SeenPod {
-    type DynamicType = ();
-    type Scope = NamespaceResourceScope;
-
-    fn kind((): &()) -> Cow<'_, str> {
-        "Pod".into()
-    }
-
-    fn group((): &()) -> Cow<'_, str> {
-        "".into()
-    }
-
-    fn version((): &()) -> Cow<'_, str> {
-        "v1".into()
-    }
-
-    fn plural((): &()) -> Cow<'_, str> {
-        "pods".into()
-    }
-
-    fn meta(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
+kijabi_client::stands_for_pods!(SeenPod);
 
 impl SeenPod {
     /// None if it has no address of its own, or somebody else may have that by now.

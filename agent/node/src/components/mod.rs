@@ -75,5 +75,5 @@ pub(crate) fn status(pod: &Pod, run: &Run, node_ip: IpAddr, now: &Time) -> PodSt
         status["podIP"] = json!(node_ip);
         status["podIPs"] = json!([{"ip": node_ip}]);
     }
-    serde_json::from_value(status).expect("the literal above is a pod's status")
+    kijabi_client::json::decode(&status).expect("the literal above is a pod's status")
 }

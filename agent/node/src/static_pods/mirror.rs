@@ -128,7 +128,7 @@ struct Component {
 impl Component {
     fn new(name: &'static str, node: Mirrored<'_>) -> Self {
         let (key, description) = components::DESCRIPTION;
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kijabi_client::json::decode(&json!({
             "metadata": {
                 "name": name, "namespace": "kube-system",
                 "labels": {"component": name, "tier": "control-plane"},

@@ -68,7 +68,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 fn parse(text: &str, node: &str) -> Result<Pod, String> {
     let mut value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     quote_quantities(&mut value, false);
-    let pod: Pod = serde_json::from_value(value).map_err(|error| error.to_string())?;
+    let pod: Pod = kijabi_client::json::decode(&value).map_err(|error| error.to_string())?;
     validate(&pod)?;
     Ok(bind(pod, node))
 }

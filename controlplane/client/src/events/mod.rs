@@ -19,6 +19,7 @@ use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::core::Request;
 use kube::{Client, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -324,12 +325,15 @@ impl Sender {
 
 async fn create<K>(client: &Client, event: &K) -> Result<(), String>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
-    K: Clone + Serialize + DeserializeOwned + Debug,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Serialize,
 {
-    let namespace = event.meta().namespace.as_deref().unwrap_or_default();
-    let api: Api<K> = Api::namespaced(client.clone(), namespace);
-    api.create(&PostParams::default(), event).await.map(drop).map_err(|error| error.to_string())
+    let sent = async {
+        let body = serde_json::to_vec(event).map_err(kube::Error::SerdeError)?;
+        let path = K::url_path(&(), event.meta().namespace.as_deref());
+        let request = Request::new(path).create(&PostParams::default(), body);
+        client.request_text(request.map_err(kube::Error::BuildRequest)?).await
+    };
+    sent.await.map(drop).map_err(|error| error.to_string())
 }
 
 async fn merge<K>(api: Api<K>, name: &str, change: &Value) -> Result<bool, String>

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::volume_of;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock::{self, Instant};
@@ -29,7 +30,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 struct AttachDetach {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     claims: Arc<Cache<PersistentVolumeClaim>>,
     volumes: Arc<Cache<PersistentVolume>>,
@@ -46,7 +47,7 @@ struct AttachDetach {
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let (pods, attachments) = (caches.of::<Pod>(), caches.of::<VolumeAttachment>());
+    let (pods, attachments) = (caches.of::<PodView>(), caches.of::<VolumeAttachment>());
     let to = queue.clone();
     pods.subscribe(move |change| {
         let pod = change.latest();

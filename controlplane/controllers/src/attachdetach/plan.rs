@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::{
     VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
+use kijabi_client::pod_view::PodView;
 use kube::api::ObjectMeta;
 use sha2::{Digest as _, Sha256};
 
@@ -25,7 +26,7 @@ const CSI_PREFIX: &str = "kubernetes.io/csi/";
 #[derive(Clone, Debug)]
 pub(super) struct Use {
     pub(super) volume: Arc<PersistentVolume>,
-    pub(super) pod: Arc<Pod>,
+    pub(super) pod: Arc<PodView>,
 }
 
 /// What to do about one node.
@@ -34,7 +35,7 @@ pub(super) struct Steps {
     pub(super) attach: Vec<VolumeAttachment>,
     pub(super) detach: Vec<Arc<VolumeAttachment>>,
     /// Pods whose volume is still attached elsewhere, with the volume's name.
-    pub(super) blocked: Vec<(Arc<Pod>, String)>,
+    pub(super) blocked: Vec<(Arc<PodView>, String)>,
 }
 
 /// The name under which a driver's volume is attached to a node.
@@ -135,7 +136,7 @@ mod tests {
         Use {
             volume: Arc::new(from(json!({"metadata": {"name": volume}, "spec": {
                 "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": volume}}}))),
-            pod: Arc::new(Pod::default()),
+            pod: Arc::new(PodView::default()),
         }
     }
 

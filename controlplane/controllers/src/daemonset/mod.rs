@@ -15,8 +15,9 @@ mod status;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Node, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::DaemonSets;
@@ -50,7 +51,7 @@ pub(crate) fn start(context: &Context) {
         cache: caches.of::<DaemonSet>(),
         revisions: caches.of::<ControllerRevision>(),
         nodes: caches.of::<Node>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         retries: Retries::default(),
         control: PodControl {
             client: context.client.clone(),

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 
 use super::placement::{Fit, Placement};
 use super::pod::{is_updated, target_of};
@@ -24,7 +25,7 @@ use crate::pods::{created, is_available, is_over, is_ready, node_of, phase_of};
 pub(crate) struct Spot {
     pub(crate) node: String,
     pub(crate) fit: Fit,
-    pub(crate) pods: Vec<Arc<Pod>>,
+    pub(crate) pods: Vec<Arc<PodView>>,
 }
 
 /// What one pass looks at.
@@ -35,7 +36,7 @@ pub(crate) struct View<'a> {
     pub(crate) hash: &'a str,
     pub(crate) spots: Vec<Spot>,
     /// Pods without a node, meant for one that is gone: nobody else will delete them.
-    pub(crate) strays: Vec<Arc<Pod>>,
+    pub(crate) strays: Vec<Arc<PodView>>,
     pub(crate) now: Timestamp,
 }
 
@@ -44,9 +45,9 @@ pub(crate) struct View<'a> {
 pub(crate) struct Steps {
     /// The nodes that get a pod.
     pub(crate) create: Vec<String>,
-    pub(crate) delete: Vec<Arc<Pod>>,
+    pub(crate) delete: Vec<Arc<PodView>>,
     /// Those of them that had ended, with their nodes.
-    pub(crate) ended: Vec<(String, Arc<Pod>)>,
+    pub(crate) ended: Vec<(String, Arc<PodView>)>,
     /// Come back though nothing changed.
     pub(crate) look_again: Option<Duration>,
 }
@@ -58,12 +59,12 @@ impl<'a> View<'a> {
         set: &'a DaemonSet,
         hash: &'a str,
         nodes: &[Arc<Node>],
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
         now: Timestamp,
     ) -> Self {
-        let mut by_node: BTreeMap<&str, Vec<Arc<Pod>>> = BTreeMap::new();
+        let mut by_node: BTreeMap<&str, Vec<Arc<PodView>>> = BTreeMap::new();
         // What is over and being deleted only waits for its finalizers.
-        let is_done = |pod: &Pod| is_over(pod) && pod.metadata.deletion_timestamp.is_some();
+        let is_done = |pod: &PodView| is_over(pod) && pod.metadata.deletion_timestamp.is_some();
         for pod in pods.iter().filter(|pod| !is_done(pod)) {
             by_node.entry(target_of(pod)).or_default().push(pod.clone());
         }
@@ -88,11 +89,11 @@ impl<'a> View<'a> {
         self.set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
     }
 
-    pub(crate) fn is_available(&self, pod: &Pod) -> bool {
+    pub(crate) fn is_available(&self, pod: &PodView) -> bool {
         is_available(pod, self.min_ready_seconds(), self.now)
     }
 
-    pub(crate) fn is_updated(&self, pod: &Pod) -> bool {
+    pub(crate) fn is_updated(&self, pod: &PodView) -> bool {
         is_updated(pod, self.set, self.hash)
     }
 }
@@ -118,7 +119,7 @@ pub(crate) fn plan(view: &View<'_>, wait: impl Fn(&str) -> Option<Duration>) -> 
     steps
 }
 
-fn stays(pod: &Pod) -> bool {
+fn stays(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_none()
 }
 

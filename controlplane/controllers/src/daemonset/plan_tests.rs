@@ -31,8 +31,8 @@ fn nodes(count: usize) -> Vec<Arc<Node>> {
 }
 
 /// A pod of `hash` on its node. `state`: a phase, or `Ready`.
-fn pod(set: &DaemonSet, name: &str, node: &str, hash: &str, state: &str) -> Arc<Pod> {
-    let mut pod = new_pod(set, hash, node);
+fn pod(set: &DaemonSet, name: &str, node: &str, hash: &str, state: &str) -> Arc<PodView> {
+    let mut pod = crate::testing::view(&new_pod(set, hash, node));
     pod.metadata.name = Some(name.to_owned());
     pod.metadata.uid = Some(name.to_owned());
     pod.spec.as_mut().unwrap().node_name = Some(node.to_owned());
@@ -45,12 +45,12 @@ fn pod(set: &DaemonSet, name: &str, node: &str, hash: &str, state: &str) -> Arc<
     Arc::new(pod)
 }
 
-fn names(pods: &[Arc<Pod>]) -> Vec<String> {
+fn names(pods: &[Arc<PodView>]) -> Vec<String> {
     pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect()
 }
 
 /// (nodes that get a pod, pods that go) for these pods on three nodes.
-fn steps(set: &DaemonSet, pods: &[Arc<Pod>]) -> (Vec<String>, Vec<String>) {
+fn steps(set: &DaemonSet, pods: &[Arc<PodView>]) -> (Vec<String>, Vec<String>) {
     let view = View::new(set, "new", &nodes(3), pods, at(100));
     let steps = plan(&view, |_| None);
     (steps.create, names(&steps.delete))
@@ -76,7 +76,7 @@ fn each_fit_node_has_one_pod() {
     more[2] = Arc::new(going);
     assert_eq!(steps(&set, &more), (of(&["w2"]), of(&[])), "what is over holds no place");
     // One that waits for a node that is gone.
-    let mut stray = new_pod(&set, "new", "w9");
+    let mut stray = crate::testing::view(&new_pod(&set, "new", "w9"));
     stray.metadata.name = Some("stray".to_owned());
     more = full();
     more.push(Arc::new(stray));

@@ -4,9 +4,11 @@
 //! the pod's affinity, so that the scheduler binds it as any other and finds room for it.
 
 use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::core::v1::{
-    NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
+    NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Toleration,
 };
+use kijabi_client::pod_view::PodView;
 
 use crate::history::{POD_LABEL, Remembered as _};
 use crate::pod_control::pod_of;
@@ -82,7 +84,7 @@ pub(crate) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
 }
 
 /// The node a pod is on or meant for, empty if it says none.
-pub(crate) fn target_of(pod: &Pod) -> &str {
+pub(crate) fn target_of(pod: &PodView) -> &str {
     let bound = node_of(pod);
     if !bound.is_empty() {
         return bound;
@@ -99,7 +101,7 @@ pub(crate) fn target_of(pod: &Pod) -> &str {
 }
 
 /// Whether a pod was made from the set's present template.
-pub(crate) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
+pub(crate) fn is_updated(pod: &PodView, set: &DaemonSet, hash: &str) -> bool {
     let label = |key: &str| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key));
     let has_hash = !hash.is_empty() && label(POD_LABEL).is_some_and(|has| has == hash);
     has_hash || generation(set).is_some_and(|number| label(GENERATION_LABEL) == Some(number))
@@ -121,7 +123,7 @@ mod tests {
                     {"key": "node.kubernetes.io/not-ready", "operator": "Exists",
                         "effect": "NoExecute", "tolerationSeconds": 5}]}}}}))
         .unwrap();
-        let pod = new_pod(&set, "h", "w1");
+        let pod = crate::testing::view(&new_pod(&set, "h", "w1"));
         assert_eq!((target_of(&pod), node_of(&pod)), ("w1", ""));
         let borne = pod.spec.as_ref().unwrap().tolerations.as_ref().unwrap();
         assert_eq!(borne.len(), 1 + BORNE.len());

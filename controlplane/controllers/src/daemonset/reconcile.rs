@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use kijabi_client::events::EventType;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kijabi_common::clock;
@@ -28,7 +29,7 @@ pub(crate) struct DaemonSets {
     pub(crate) cache: Arc<Cache<DaemonSet>>,
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
     pub(crate) nodes: Arc<Cache<Node>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) retries: Retries,
     pub(crate) control: PodControl,
 }
@@ -107,18 +108,18 @@ impl DaemonSets {
         &self,
         set: &DaemonSet,
         history: &History,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
     ) -> Result<(), Error> {
         let limit = set.spec.as_ref().and_then(|spec| spec.revision_history_limit);
         let is_used = |revision: &ControllerRevision| {
             let hash = history::label(revision, POD_LABEL);
-            let of = |pod: &Arc<Pod>| pod.metadata.labels.as_ref()?.get(POD_LABEL).cloned();
+            let of = |pod: &Arc<PodView>| pod.metadata.labels.as_ref()?.get(POD_LABEL).cloned();
             pods.iter().any(|pod| of(pod).is_some_and(|label| label == hash))
         };
         history::drop_old(&self.control.client, &history.old, limit, is_used).await
     }
 
-    fn note_ended(&self, set: &DaemonSet, node: &str, pod: &Pod) {
+    fn note_ended(&self, set: &DaemonSet, node: &str, pod: &PodView) {
         let key = Key::of(pod);
         let (kind, reason, message) = if phase_of(pod) == "Failed" {
             let message =

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{DaemonSet, RollingUpdateDaemonSet};
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 
 use super::placement::Fit;
 use super::plan::{Spot, Steps, View};
@@ -39,7 +39,7 @@ fn fenceposts(rolling: &RollingUpdateDaemonSet, nodes: i32) -> (usize, usize) {
 }
 
 /// A new pod and an old one.
-type Pair = (Option<Arc<Pod>>, Option<Arc<Pod>>);
+type Pair = (Option<Arc<PodView>>, Option<Arc<PodView>>);
 
 /// The pods on a node that stay; none if there are too many of either.
 fn pair(view: &View<'_>, spot: &Spot) -> Option<Pair> {

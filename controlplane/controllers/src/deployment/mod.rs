@@ -20,7 +20,7 @@ mod status;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, ObjectChange, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
 
@@ -57,7 +57,7 @@ pub(crate) fn start(context: &Context) {
     });
     let to = queue.clone();
     let sets = caches.of::<ReplicaSet>();
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         // Only the going of pods matters here: a Recreate rollout waits for it.
         let gone = change.new.is_none()
             || change.new.as_ref().is_some_and(|pod| crate::pods::is_over(pod));
@@ -78,7 +78,7 @@ pub(crate) fn start(context: &Context) {
         client: context.client.clone(),
         cache: caches.of::<Deployment>(),
         replica_sets: caches.of::<ReplicaSet>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         events: context.recorder("deployment-controller"),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);

@@ -1,7 +1,7 @@
 //! Seeded property test: the plan holds for values at the ends of what validation allows.
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kijabi_client::pod_view::PodView;
 use serde_json::json;
 
 use super::plan::plan;
@@ -15,7 +15,7 @@ fn no_more_disruptions_are_allowed_than_pods_are_healthy() {
         let budget: PodDisruptionBudget = serde_json::from_value(json!({
             "spec": {field: draw.portion()}, "status": {"disruptedPods": {"a": draw.time()}}}))
         .unwrap();
-        let pods = ["a", "b", "c"].map(|name| draw.pod(&Pod::default(), name));
+        let pods = ["a", "b", "c"].map(|name| draw.pod(&PodView::default(), name));
         let (status, _) = plan(&budget, &pods, draw.count(), at(1_000));
         assert!((Some(0)..=status.current_healthy).contains(&status.disruptions_allowed), "{seed}");
     }

@@ -14,8 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
 use parking_lot::RwLock;
@@ -36,14 +37,14 @@ pub(crate) fn start(context: &Context) {
     });
     caches.of::<PodDisruptionBudget>().feed(&queue);
     let to = queue.clone();
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         for pod in [&change.old, &change.new].into_iter().flatten() {
             selectors.budgets_of(pod).into_iter().for_each(|budget| to.add(budget));
         }
     });
     let controller = Arc::new(Budgets {
         cache: caches.of::<PodDisruptionBudget>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         scales: Scales {
             client: context.client.clone(),
             controllers: caches.of::<ReplicationController>(),
@@ -72,7 +73,7 @@ impl Selectors {
     }
 
     /// The budgets that are about a pod.
-    fn budgets_of(&self, pod: &Pod) -> Vec<Key> {
+    fn budgets_of(&self, pod: &PodView) -> Vec<Key> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let all = self.0.read();
         let here = all.range(Key::new(namespace, "")..);
@@ -89,7 +90,7 @@ fn selector_of(budget: &PodDisruptionBudget) -> Option<Selector> {
     Selector::try_from(budget.spec.as_ref()?.selector.clone()?).ok()
 }
 
-fn selects(selector: &Selector, pod: &Pod) -> bool {
+fn selects(selector: &Selector, pod: &PodView) -> bool {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
     selector.matches(pod.metadata.labels.as_ref().unwrap_or(&NONE))
 }

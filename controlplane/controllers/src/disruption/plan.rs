@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{millis_between, whole_seconds};
 
 use crate::pods::is_ready;
@@ -31,7 +31,7 @@ pub(crate) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
 /// The status, and when it must be looked at again. `scale`: how many pods there should be.
 pub(crate) fn plan(
     budget: &PodDisruptionBudget,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     scale: i32,
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
@@ -51,7 +51,7 @@ pub(crate) fn plan(
     });
     let again = disrupted.values().map(|since| left(since.0)).min();
     let is_disrupted =
-        |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| disrupted.contains_key(name));
+        |pod: &PodView| pod.metadata.name.as_ref().is_some_and(|name| disrupted.contains_key(name));
     let healthy = staying().filter(|pod| is_ready(pod) && !is_disrupted(pod)).count() as i32;
     let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
     status.current_healthy = Some(healthy);
@@ -117,7 +117,7 @@ mod tests {
         .unwrap()
     }
 
-    fn ready(count: usize) -> Vec<Arc<Pod>> {
+    fn ready(count: usize) -> Vec<Arc<PodView>> {
         (0..count).map(|number| pod(&number.to_string(), json!({"ready": 0}))).collect()
     }
 

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, PostParams};
@@ -20,7 +20,7 @@ use crate::worker::{Error, Reconcile, ignore_not_found};
 /// The disruption controller.
 pub(crate) struct Budgets {
     pub(crate) cache: Arc<Cache<PodDisruptionBudget>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) scales: Scales,
     pub(crate) events: Recorder,
 }

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::core::GroupVersionKind;
@@ -32,7 +33,7 @@ type Scale = (String, i32);
 
 impl Scales {
     /// The sum over all controllers of `pods`, and the pods that have none.
-    pub(crate) async fn of(&self, pods: &[Arc<Pod>]) -> Result<(i32, Vec<String>), Error> {
+    pub(crate) async fn of(&self, pods: &[Arc<PodView>]) -> Result<(i32, Vec<String>), Error> {
         // By the uid of what the pods name, which may belong to something else in turn.
         let mut seen: BTreeMap<String, Scale> = BTreeMap::new();
         let mut unmanaged = Vec::new();
@@ -143,7 +144,11 @@ impl Scales {
     }
 }
 
-fn found<K: Resource + 'static>(cache: &Cache<K>, key: &Key, uid: &str) -> Option<Arc<K>> {
+fn found<K: Resource + Send + Sync + 'static>(
+    cache: &Cache<K>,
+    key: &Key,
+    uid: &str,
+) -> Option<Arc<K>> {
     cache.get(key).filter(|one| one.meta().uid.as_deref() == Some(uid))
 }
 

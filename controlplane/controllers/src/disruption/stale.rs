@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{millis_between, now, now_time};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
@@ -22,24 +22,25 @@ const WAIT_MS: i64 = 2 * 60 * 1_000;
 
 struct Stale {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
 }
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let to = queue.clone();
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         if let Some(pod) = change.new.as_ref().filter(|pod| left(pod, now()).is_some()) {
             to.add(Key::of(&**pod));
         }
     });
-    let controller = Arc::new(Stale { client: context.client.clone(), pods: caches.of::<Pod>() });
+    let controller =
+        Arc::new(Stale { client: context.client.clone(), pods: caches.of::<PodView>() });
     worker::spawn(context, caches, controller, queue, 1);
 }
 
 /// Milliseconds until the condition is stale. What the node's own agent says stands.
-fn left(pod: &Pod, now: Timestamp) -> Option<i64> {
+fn left(pod: &PodView, now: Timestamp) -> Option<i64> {
     let target = condition(pod, TARGET).filter(|target| target.status == "True")?;
     let is_over = !is_active(pod) || target.reason.as_deref() == Some("TerminationByKubelet");
     let since = target.last_transition_time.as_ref()?.0;
@@ -56,7 +57,7 @@ impl Reconcile for Stale {
         if left > 0 {
             return Ok(Some(Duration::from_millis(left as u64)));
         }
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
         let condition = json!({"type": TARGET, "status": "False", "reason": null, "message": null,
             "lastTransitionTime": now_time()});
         // The version protects the mark of a disruption that has just begun.

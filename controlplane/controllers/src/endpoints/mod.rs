@@ -8,7 +8,8 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Service};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
@@ -20,7 +21,7 @@ use crate::{Context, limits, service, worker};
 struct EndpointsController {
     client: Client,
     services: Arc<Cache<Service>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     endpoints: Arc<Cache<Endpoints>>,
 }
 
@@ -30,11 +31,11 @@ pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     caches.of::<Service>().feed(&queue);
     caches.of::<Endpoints>().feed(&queue);
-    service::wake_on_pods(&caches.of::<Pod>(), &caches.of::<Service>(), &queue);
+    service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
     let controller = Arc::new(EndpointsController {
         client: context.client.clone(),
         services: caches.of::<Service>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         endpoints: caches.of::<Endpoints>(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service,
+    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, ObjectReference, Service,
 };
+use kijabi_client::pod_view::PodView;
 use kube::api::ObjectMeta;
 
 use crate::pods::{is_ready, node_of};
@@ -30,7 +31,7 @@ pub(crate) enum EndpointsWrite {
 /// `pods`: those the Service selects.
 pub(crate) fn plan(
     service: Option<&Service>,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     present: Option<&Endpoints>,
 ) -> Option<EndpointsWrite> {
     let Some(service) = service else {
@@ -71,7 +72,7 @@ struct Addresses {
     not_ready: Vec<EndpointAddress>,
 }
 
-fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
+fn subsets(service: &Service, pods: &[Arc<PodView>]) -> Vec<EndpointSubset> {
     let mut groups: BTreeMap<Ports, Addresses> = BTreeMap::new();
     let publishes = service::publishes_not_ready(service);
     let mut count = 0;
@@ -93,7 +94,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     groups.into_iter().map(|(ports, addresses)| subset(ports, addresses)).collect()
 }
 
-fn ports(service: &Service, pod: &Pod) -> Ports {
+fn ports(service: &Service, pod: &PodView) -> Ports {
     let mut ports: Ports = service::ports_of(service)
         .iter()
         .filter_map(|port| {
@@ -107,7 +108,7 @@ fn ports(service: &Service, pod: &Pod) -> Ports {
     ports
 }
 
-fn endpoint(service: &Service, pod: &Pod, address: &str) -> EndpointAddress {
+fn endpoint(service: &Service, pod: &PodView, address: &str) -> EndpointAddress {
     EndpointAddress {
         ip: address.to_owned(),
         hostname: service::hostname_of(pod, service).map(str::to_owned),

@@ -10,8 +10,9 @@ mod trigger;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
@@ -24,7 +25,7 @@ use crate::{Context, limits, service, worker};
 struct EndpointSlices {
     client: Client,
     services: Arc<Cache<Service>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
     expectations: Arc<Expectations>,
@@ -50,12 +51,12 @@ pub(crate) fn start(context: &Context) {
         }
         to.add(key);
     });
-    service::wake_on_pods(&caches.of::<Pod>(), &caches.of::<Service>(), &queue);
+    service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
     wake_on_nodes(&caches.of::<Node>(), caches.of::<Service>(), queue.clone());
     let controller = Arc::new(EndpointSlices {
         client: context.client.clone(),
         services: caches.of::<Service>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         slices: caches.of::<EndpointSlice>(),
         expectations,

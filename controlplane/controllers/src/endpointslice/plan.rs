@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
+use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::well_known::SERVICE_LABEL;
 use kube::api::ObjectMeta;
 
@@ -42,7 +43,7 @@ type Ports = Vec<(String, Option<i32>, String, Option<String>)>;
 /// `pods`: those the Service selects. `present`: its slices.
 pub(crate) fn plan(
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     present: &[Arc<EndpointSlice>],
     zones: &ZoneCpu,
     zone_of: impl Fn(&str) -> Option<String>,
@@ -81,7 +82,7 @@ type Endpoints = BTreeMap<String, Endpoint>;
 
 fn group(
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     zone_of: impl Fn(&str) -> Option<String>,
 ) -> BTreeMap<Ports, Endpoints> {
     let mut groups: BTreeMap<Ports, Endpoints> = BTreeMap::new();
@@ -98,7 +99,7 @@ fn group(
     groups
 }
 
-fn ports_for(service: &Service, pod: &Pod) -> Ports {
+fn ports_for(service: &Service, pod: &PodView) -> Ports {
     let mut ports: Ports = service::ports_of(service)
         .iter()
         .filter_map(|port| {
@@ -126,7 +127,7 @@ fn ports_of(slice: &EndpointSlice) -> Ports {
     ports
 }
 
-fn endpoint(service: &Service, pod: &Pod, address: &str, zone: Option<String>) -> Endpoint {
+fn endpoint(service: &Service, pod: &PodView, address: &str, zone: Option<String>) -> Endpoint {
     let serving = is_ready(pod);
     let terminating = pod.metadata.deletion_timestamp.is_some();
     let ready = service::publishes_not_ready(service) || (serving && !terminating);
@@ -255,7 +256,7 @@ mod tests {
         .unwrap()
     }
 
-    fn running(number: usize, extra: Value) -> Arc<Pod> {
+    fn running(number: usize, extra: Value) -> Arc<PodView> {
         let mut value = json!({"node": "n", "phase": "Running", "ready": 1, "ip": format!("172.16.{}.{}", number / 250, number % 250 + 1)});
         for (key, part) in extra.as_object().unwrap() {
             value[key] = part.clone();
@@ -264,7 +265,7 @@ mod tests {
     }
 
     /// Carries the steps out one at a time and plans anew after each: the end is the same (SYNC-1).
-    fn settle(pods: &[Arc<Pod>], slices: &mut Vec<Arc<EndpointSlice>>) -> usize {
+    fn settle(pods: &[Arc<PodView>], slices: &mut Vec<Arc<EndpointSlice>>) -> usize {
         for round in 0..100 {
             let steps = plan(&service(), pods, slices, &ZoneCpu::new(), |_| None);
             let Some(step) = steps.into_iter().next() else { return round };

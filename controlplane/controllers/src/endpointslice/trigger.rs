@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::well_known::TRIGGER_TIME;
 
 /// Sets or removes the annotation of a slice that is about to be written. `present` are the Service's
@@ -16,7 +17,7 @@ use kijabi_client::well_known::TRIGGER_TIME;
 pub(super) fn annotate(
     slice: &mut EndpointSlice,
     service: &Service,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     present: &[Arc<EndpointSlice>],
 ) {
     let time = if present.is_empty() {
@@ -26,8 +27,9 @@ pub(super) fn annotate(
         let changed: BTreeMap<_, _> = serving(slice)
             .filter(|(uid, serves)| before.get(uid).copied().unwrap_or(false) != *serves)
             .collect();
-        let is_changed =
-            |pod: &&Arc<Pod>| changed.contains_key(pod.metadata.uid.as_deref().unwrap_or_default());
+        let is_changed = |pod: &&Arc<PodView>| {
+            changed.contains_key(pod.metadata.uid.as_deref().unwrap_or_default())
+        };
         pods.iter().filter(is_changed).filter_map(|pod| readiness_changed(pod)).min()
     };
     let annotations = slice.metadata.annotations.get_or_insert_default();
@@ -47,7 +49,7 @@ fn serving(slice: &EndpointSlice) -> impl Iterator<Item = (&str, bool)> {
     slice.endpoints.iter().flatten().filter_map(state)
 }
 
-fn readiness_changed(pod: &Pod) -> Option<Timestamp> {
+fn readiness_changed(pod: &PodView) -> Option<Timestamp> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|it| it.type_ == "Ready")?;
     Some(ready.last_transition_time.as_ref()?.0)

@@ -6,8 +6,9 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::{PodView, Volume};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
@@ -18,7 +19,7 @@ use crate::{Context, limits, worker};
 
 struct EphemeralVolumes {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     claims: Arc<Cache<PersistentVolumeClaim>>,
     events: Recorder,
 }
@@ -27,7 +28,7 @@ struct EphemeralVolumes {
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let (pods, claims) = (caches.of::<Pod>(), caches.of::<PersistentVolumeClaim>());
+    let (pods, claims) = (caches.of::<PodView>(), caches.of::<PersistentVolumeClaim>());
     let to = queue.clone();
     pods.subscribe(move |change| {
         if change.new.as_ref().is_some_and(|pod| own_volumes(pod).next().is_some()) {
@@ -65,7 +66,7 @@ impl Reconcile for EphemeralVolumes {
 }
 
 impl EphemeralVolumes {
-    async fn make(&self, pod: &Pod, volume: &Volume) -> Result<(), String> {
+    async fn make(&self, pod: &PodView, volume: &Volume) -> Result<(), String> {
         let Some(claim) = plan(pod, volume, |key| self.claims.get(key))? else { return Ok(()) };
         let Key { namespace, name } = Key::of(&claim);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);

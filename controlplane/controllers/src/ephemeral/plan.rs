@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kijabi_client::Key;
-use kijabi_client::volumes::{claim_name, is_made_for};
+use kijabi_client::pod_view::{PodView, Volume};
+use kijabi_client::volumes::is_made_for;
 use kube::api::ObjectMeta;
 
 use crate::owner::reference_to;
 
 /// The claim to create, if any; an error if somebody else's claim has its name.
 pub(super) fn plan(
-    pod: &Pod,
+    pod: &PodView,
     volume: &Volume,
     find: impl Fn(&Key) -> Option<Arc<PersistentVolumeClaim>>,
 ) -> Result<Option<PersistentVolumeClaim>, String> {
@@ -29,19 +30,19 @@ pub(super) fn plan(
     }
 }
 
-pub(super) fn own_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+pub(super) fn own_volumes(pod: &PodView) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter(|volume| volume.ephemeral.is_some())
 }
 
 /// The claim of a pod's own volume.
-fn claim_for(pod: &Pod, volume: &Volume) -> PersistentVolumeClaim {
+fn claim_for(pod: &PodView, volume: &Volume) -> PersistentVolumeClaim {
     let template = volume.ephemeral.as_ref().and_then(|it| it.volume_claim_template.clone());
     let template = template.unwrap_or_default();
     let of_template = template.metadata.unwrap_or_default();
     PersistentVolumeClaim {
         metadata: ObjectMeta {
-            name: claim_name(pod.metadata.name.as_deref().unwrap_or_default(), volume),
+            name: volume.claim_name(pod.metadata.name.as_deref().unwrap_or_default()),
             namespace: pod.metadata.namespace.clone(),
             labels: of_template.labels,
             annotations: of_template.annotations,
@@ -61,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_claim_is_named_after_the_pod_and_belongs_to_it() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: PodView = serde_json::from_value(json!({
             "metadata": {"namespace": "n", "name": "p", "uid": "u"},
             "spec": {"containers": [], "volumes": [{"name": "plain", "emptyDir": {}},
                 {"name": "data", "ephemeral": {"volumeClaimTemplate": {
@@ -81,7 +82,7 @@ mod tests {
         let volumes = ["a", "b"].map(|name| json!({"name": name, "ephemeral": {}}));
         let pod = json!({"metadata": {"namespace": "n", "name": "p", "uid": "u"},
             "spec": {"containers": [], "volumes": volumes}});
-        let mut pod: Pod = serde_json::from_value(pod).unwrap();
+        let mut pod: PodView = serde_json::from_value(pod).unwrap();
         let mut claims = std::collections::BTreeMap::new();
         let created = (0..9).map_while(|_| {
             let claim = own_volumes(&pod)

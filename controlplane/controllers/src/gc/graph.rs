@@ -105,16 +105,17 @@ impl Graph {
             foreground: has_finalizer(meta, FOREGROUND),
             orphan: has_finalizer(meta, ORPHAN),
         };
-        let old_owners = self.nodes.get(&uid).map(|old| old.owners.clone()).unwrap_or_default();
+        let known = self.nodes.get(&uid).map_or(&[][..], |old| &old.owners);
         let mut work = Vec::new();
-        for owner in &old_owners {
-            self.unlink(&owner.uid, &uid);
-        }
-        for owner in &node.owners {
-            self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
-        }
-        // An owner that waits for its dependents may have been let go of, or blocked no longer.
-        if old_owners != node.owners {
+        if known != node.owners {
+            let old_owners = known.to_vec();
+            for owner in &old_owners {
+                self.unlink(&owner.uid, &uid);
+            }
+            for owner in &node.owners {
+                self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
+            }
+            // An owner that waits for its dependents may have been let go of, or blocked no longer.
             work.extend(old_owners.iter().filter_map(|owner| self.waiting(&owner.uid)));
         }
         work.extend(self.work_for(&node));

@@ -52,7 +52,7 @@ pub(crate) fn start(context: &Context, census: Arc<Census>) {
         held: Held::by("garbage-collector"),
         census,
     });
-    watch::start(shared.clone(), context.term.clone());
+    watch::start(shared.clone(), context.caches.of(), context.term.clone());
     let controller = Arc::new(Collector { shared, absent: Mutex::default() });
     // It reads no caches, but its own graph.
     worker::spawn(context, context.inputs(), controller, queue, WORKERS);

@@ -1,6 +1,6 @@
 //! Watches all kinds there are, as they come and go, and feeds the graph.
 //!
-//! Owns: one watch a kind, of metadata only. Must not know: what is decided. After a relist, objects of
+//! Owns: one watch a kind, of metadata only; pods come from the shared cache. Must not know: what is decided. After a relist, objects of
 //! the kind that were not listed are gone, and are taken out of the graph. A kind that cannot be listed
 //! holds the others up for a while only: what is deleted is decided on live reads, not on the graph.
 
@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kijabi_client::Cache;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::watch::Decoded;
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::Api;
-use kube::api::{DynamicObject, ObjectMeta, PartialObjectMeta};
+use kube::api::{ApiResource, DynamicObject, ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};
 use tokio::sync::watch;
 
@@ -39,13 +41,18 @@ struct Watch {
     listed: watch::Receiver<bool>,
 }
 
-/// Starts watching; ends with `term`.
-pub(super) fn start(shared: Arc<Shared>, term: Shutdown) {
-    let watches = follow_kinds(shared, term.clone());
+/// Starts watching; ends with `term`. To be called before the watch of `pods` starts.
+pub(super) fn start(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdown) {
+    let (to, resource) = (shared.clone(), ApiResource::erase::<PodView>(&()));
+    pods.subscribe(move |change| match &change.new {
+        Some(pod) => drop(to.upsert(&resource, &pod.metadata)),
+        None => to.remove(change.latest().metadata.uid.as_deref().unwrap_or_default()),
+    });
+    let watches = follow_kinds(shared, pods, term.clone());
     tasks::spawn_until("gc-discovery", term, watches);
 }
 
-async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
+async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdown) {
     let mut watches: BTreeMap<String, Watch> = BTreeMap::new();
     let mut follows_change = false;
     loop {
@@ -55,7 +62,7 @@ async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
         let wait = match discovered {
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
-                adjust(&shared, &term, &shared.kinds.read(), &mut watches);
+                adjust(&shared, &pods, &term, &shared.kinds.read(), &mut watches);
                 complete(&shared, &mut watches).await;
                 if follows_change { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
             }
@@ -74,6 +81,7 @@ async fn follow_kinds(shared: Arc<Shared>, term: Shutdown) {
 /// Starts watches of kinds that came and ends those of kinds that went.
 fn adjust(
     shared: &Arc<Shared>,
+    pods: &Arc<Cache<PodView>>,
     term: &Shutdown,
     kinds: &ServedKinds,
     watches: &mut BTreeMap<String, Watch>,
@@ -91,8 +99,15 @@ fn adjust(
         watches.entry(id(kind)).or_insert_with(|| {
             let (listed, receiver) = watch::channel(false);
             let stop = term.child();
-            let task = follow(shared.clone(), kind.clone(), listed);
-            tasks::spawn_until("gc-watch", stop.clone(), task);
+            let (shared, kind, pods) = (shared.clone(), kind.clone(), pods.clone());
+            tasks::spawn_until("gc-watch", stop.clone(), async move {
+                if id(&kind) == "v1/pods" {
+                    pods.wait_synced().await;
+                    shared.listed(&kind, &listed);
+                } else {
+                    follow(shared, kind, listed).await;
+                }
+            });
             Watch { stop, listed: receiver }
         });
     }
@@ -128,11 +143,18 @@ impl Shared {
         }
     }
 
-    fn upsert(&self, kind: &ServedKind, meta: &ObjectMeta) -> Option<String> {
+    fn listed(&self, kind: &ServedKind, listed: &watch::Sender<bool>) {
+        self.census.listed(kind);
+        let work = self.graph.lock().listed(&kind.resource.kind);
+        self.add(work);
+        listed.send_replace(true);
+    }
+
+    fn upsert(&self, resource: &ApiResource, meta: &ObjectMeta) -> Option<String> {
         let uid = meta.uid.clone()?;
         let identity = Identity {
-            api_version: kind.resource.api_version.clone(),
-            kind: kind.resource.kind.clone(),
+            api_version: resource.api_version.clone(),
+            kind: resource.kind.clone(),
             namespace: meta.namespace.clone(),
             name: meta.name.clone()?,
             uid: uid.clone(),
@@ -179,18 +201,17 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
         }
         match event {
             Event::Init => seen.clear(),
-            Event::InitApply(object) => seen.extend(shared.upsert(&kind, &meta_of(object))),
+            Event::InitApply(object) => {
+                seen.extend(shared.upsert(&kind.resource, &meta_of(object)));
+            }
             Event::InitDone => {
                 for uid in known.difference(&seen) {
                     shared.remove(uid);
                 }
                 known = std::mem::take(&mut seen);
-                shared.census.listed(&kind);
-                let work = shared.graph.lock().listed(&kind.resource.kind);
-                shared.add(work);
-                listed.send_replace(true);
+                shared.listed(&kind, &listed);
             }
-            Event::Apply(object) => known.extend(shared.upsert(&kind, &meta_of(object))),
+            Event::Apply(object) => known.extend(shared.upsert(&kind.resource, &meta_of(object))),
             Event::Delete(object) => {
                 let uid = meta_of(object).uid.unwrap_or_default();
                 known.remove(&uid);

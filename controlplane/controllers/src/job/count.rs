@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 
 use super::failure::{Failure, judge};
 use super::indexes::Indexes;
@@ -19,7 +19,7 @@ use crate::pods::{is_active, is_over, is_ready, phase_of};
 /// The counts of one pass.
 #[derive(Debug, Default)]
 pub(crate) struct Count {
-    pub(crate) active: Vec<Arc<Pod>>,
+    pub(crate) active: Vec<Arc<PodView>>,
     pub(crate) ready: i32,
     /// Being deleted and not over yet.
     pub(crate) terminating: i32,
@@ -27,8 +27,8 @@ pub(crate) struct Count {
     pub(crate) succeeded: i32,
     pub(crate) failed: i32,
     /// Ended and not written down.
-    pub(crate) new_succeeded: Vec<Arc<Pod>>,
-    pub(crate) new_failed: Vec<Arc<Pod>>,
+    pub(crate) new_succeeded: Vec<Arc<PodView>>,
+    pub(crate) new_failed: Vec<Arc<PodView>>,
     /// Of an indexed job: those that are done.
     pub(crate) done: Indexes,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Count {
 
 impl Count {
     /// Counts `pods`, and moves those in `status` that have lost their finalizer to its counters.
-    pub(crate) fn take(spec: &JobSpec, status: &mut JobStatus, pods: &[Arc<Pod>]) -> Self {
+    pub(crate) fn take(spec: &JobSpec, status: &mut JobStatus, pods: &[Arc<PodView>]) -> Self {
         settle(status, pods);
         let mut count = Self::default();
         let completions = spec.completions.unwrap_or(i32::MAX);
@@ -64,7 +64,7 @@ impl Count {
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
         let length = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len) as i32;
         let counts =
-            |pod: &&Arc<Pod>| judge(spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored;
+            |pod: &&Arc<PodView>| judge(spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored;
         let failed = count.new_failed.iter().filter(counts).count() as i32;
         count.failed =
             status.failed.unwrap_or(0).saturating_add(length(&uncounted.failed) + failed);
@@ -88,7 +88,7 @@ fn written(status: &JobStatus) -> BTreeSet<String> {
 }
 
 /// Moves the pods without a finalizer from the list of uids to the counters.
-fn settle(status: &mut JobStatus, pods: &[Arc<Pod>]) {
+fn settle(status: &mut JobStatus, pods: &[Arc<PodView>]) {
     let with_finalizer: BTreeSet<&str> = pods
         .iter()
         .filter(|pod| has_finalizer(pod))

@@ -39,7 +39,8 @@ fn a_pass_creates_no_more_than_its_parallelism_and_a_burst() {
         let mut pods = Vec::new();
         for number in 0..draw.of(&[0, 1, 4]) {
             let place = Place { index: draw.count(), failures: Some((draw.count(), draw.count())) };
-            pods.push(draw.pod(&new_pod(&job, Some(place)), &number.to_string()));
+            let pod = crate::testing::view(&new_pod(&job, Some(place)));
+            pods.push(draw.pod(&pod, &number.to_string()));
         }
         let parallelism = job.spec.as_ref().unwrap().parallelism.unwrap() as usize;
         let mut backoff = Backoff::default();

@@ -3,7 +3,7 @@
 //! Owns: `podFailurePolicy`. Must not know: counts. The first rule that matches decides.
 
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement};
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use kijabi_client::pod_view::{ContainerStatus, PodView};
 
 /// The verdict on one failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(crate) enum Failure {
     EndsJob(String),
 }
 
-pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
+pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &PodView) -> Failure {
     let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
     for (at, rule) in rules.iter().enumerate() {
         let why = match (&rule.on_exit_codes, &rule.on_pod_conditions) {
@@ -50,13 +50,13 @@ pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
     Failure::Counts
 }
 
-fn name(pod: &Pod) -> String {
+fn name(pod: &PodView) -> String {
     kijabi_client::Key::of(pod).to_string()
 }
 
 /// The first container whose exit code the rule is about.
 fn exited<'a>(
-    pod: &'a Pod,
+    pod: &'a PodView,
     rule: &PodFailurePolicyOnExitCodesRequirement,
 ) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
@@ -100,7 +100,7 @@ mod tests {
             ("main", 1, false, Failure::Ignored),
             ("main", 0, false, Failure::Counts),
         ] {
-            let pod: Pod = serde_json::from_value(json!({
+            let pod: PodView = serde_json::from_value(json!({
                 "metadata": {"name": "p", "namespace": "default"},
                 "status": {"phase": "Failed",
                     "conditions": [{"type": "DisruptionTarget", "status": if disrupted { "True" } else { "False" }}],

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub(crate) fn start(context: &Context) {
     pod_owner::subscribe::<Job>(&caches, &expectations, &queue);
     let controller = Arc::new(Jobs {
         cache: caches.of::<Job>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         backoffs: Default::default(),
         control: PodControl {
             client: context.client.clone(),

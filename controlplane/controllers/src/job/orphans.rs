@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 
@@ -22,13 +22,13 @@ use crate::{Context, limits, worker};
 struct Orphans {
     client: Client,
     jobs: Arc<Cache<Job>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
 }
 
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    let (to, pods) = (queue.clone(), caches.of::<Pod>());
+    let (to, pods) = (queue.clone(), caches.of::<PodView>());
     caches.of::<Job>().subscribe(move |change| {
         let job = change.latest();
         if change.new.is_none() || end_of(job).is_some() {
@@ -38,7 +38,7 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let (to, jobs) = (queue.clone(), caches.of::<Job>());
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         if let Some(pod) = change.new.as_ref().filter(|pod| is_forgotten(pod, &jobs)) {
             to.add(Key::of(&**pod));
         }
@@ -46,13 +46,13 @@ pub(crate) fn start(context: &Context) {
     let controller = Arc::new(Orphans {
         client: context.client.clone(),
         jobs: caches.of::<Job>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
 /// Whether a pod waits to be counted and no Job does it.
-fn is_forgotten(pod: &Pod, jobs: &Cache<Job>) -> bool {
+fn is_forgotten(pod: &PodView, jobs: &Cache<Job>) -> bool {
     let is_counted = |job: Arc<Job>| end_of(&job).is_none() || is_foreign(&job);
     let is_others = controller_of(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
     has_finalizer(pod) && !is_others && !owner_of(&pod.metadata, jobs).is_some_and(is_counted)
@@ -96,13 +96,13 @@ mod tests {
             ("foreign", "foreign", false),
             ("gone", "gone", true),
         ] {
-            let pod: Pod = serde_json::from_value(json!({"metadata": {
+            let pod: PodView = serde_json::from_value(json!({"metadata": {
                 "name": "p", "namespace": "default", "finalizers": [super::super::pod::FINALIZER],
                 "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": owner,
                     "uid": uid, "controller": true}]}}))
             .unwrap();
             assert_eq!(is_forgotten(&pod, &jobs), expected, "{owner} {uid}");
         }
-        assert!(!is_forgotten(&Pod::default(), &jobs));
+        assert!(!is_forgotten(&PodView::default(), &jobs));
     }
 }

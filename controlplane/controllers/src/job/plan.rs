@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::events::EventType;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{millis_between, whole_seconds};
 
 use super::condition::{self, COMPLETE, FAILED, FAILURE_TARGET, SUCCESS, SUSPENDED};
@@ -32,9 +32,9 @@ pub(crate) enum Action {
     /// Make these.
     Create(Vec<Option<Place>>),
     /// There are too many: delete these, which do not count as failed.
-    Remove(Vec<Arc<Pod>>),
+    Remove(Vec<Arc<PodView>>),
     /// The job is over: delete these, which are counted already.
-    End(Vec<Arc<Pod>>),
+    End(Vec<Arc<PodView>>),
 }
 
 /// One event to tell.
@@ -46,7 +46,7 @@ pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate)
 pub(crate) struct Steps {
     pub(crate) status: JobStatus,
     /// Pods that are written down in the status, whose finalizer may go.
-    pub(crate) release: Vec<Arc<Pod>>,
+    pub(crate) release: Vec<Arc<PodView>>,
     pub(crate) action: Action,
     pub(crate) look_again: Option<Duration>,
     pub(crate) told: Vec<Told>,
@@ -57,7 +57,7 @@ pub(crate) struct Steps {
 pub(crate) struct Pass<'a> {
     pub(crate) job: &'a Job,
     pub(crate) spec: JobSpec,
-    pub(crate) pods: &'a [Arc<Pod>],
+    pub(crate) pods: &'a [Arc<PodView>],
     pub(crate) now: Timestamp,
     pub(crate) count: Count,
     backoff: &'a Backoff,
@@ -67,7 +67,7 @@ pub(crate) struct Pass<'a> {
 /// The steps to take now. `has_seen_all`: whether what was done before is in `pods`.
 pub(crate) fn plan(
     job: &Job,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     backoff: &mut Backoff,
     has_seen_all: bool,
     now: Timestamp,
@@ -92,7 +92,7 @@ pub(crate) fn plan(
             track::count_ended(&mut pass, Some(verdict));
             let released: BTreeSet<_> = pass.steps.release.iter().map(Arc::as_ptr).collect();
             let is_counted =
-                |pod: &&Arc<Pod>| !has_finalizer(pod) || released.contains(&Arc::as_ptr(pod));
+                |pod: &&Arc<PodView>| !has_finalizer(pod) || released.contains(&Arc::as_ptr(pod));
             let counted = pass.count.active.iter().filter(is_counted).take(limits::BURST_REPLICAS);
             if has_seen_all {
                 pass.steps.action = Action::End(counted.cloned().collect());

@@ -9,7 +9,7 @@ use crate::testing::{at, time};
 /// A cluster with one Job, whose pods end at once as `ends` says: by their number and index.
 struct World {
     job: Job,
-    pods: Vec<Arc<Pod>>,
+    pods: Vec<Arc<PodView>>,
     second: i64,
     made: usize,
     told: Vec<&'static str>,
@@ -28,14 +28,14 @@ impl World {
         Self { job, pods: Vec::new(), second: 100, made: 0, told: Vec::new(), ends }
     }
 
-    fn change(&mut self, name: &str, change: impl Fn(&mut Pod)) {
+    fn change(&mut self, name: &str, change: impl Fn(&mut PodView)) {
         let found = self.pods.iter_mut().find(|pod| pod.metadata.name.as_deref() == Some(name));
         change(Arc::make_mut(found.unwrap()));
         // What is deleted goes with its last finalizer.
         self.pods.retain(|pod| pod.metadata.deletion_timestamp.is_none() || has_finalizer(pod));
     }
 
-    fn delete(&mut self, pod: &Pod) {
+    fn delete(&mut self, pod: &PodView) {
         let now = kijabi_client::time::whole_seconds(at(self.second));
         self.change(pod.metadata.name.as_deref().unwrap(), |pod| {
             pod.metadata.deletion_timestamp = Some(now.clone());
@@ -43,12 +43,12 @@ impl World {
         });
     }
 
-    fn release(&mut self, pod: &Pod) {
+    fn release(&mut self, pod: &PodView) {
         self.change(pod.metadata.name.as_deref().unwrap(), |pod| pod.metadata.finalizers = None);
     }
 
     fn create(&mut self, place: Option<Place>) {
-        let mut pod = new_pod(&self.job, place);
+        let mut pod = crate::testing::view(&new_pod(&self.job, place));
         self.made += 1;
         pod.metadata.name = Some(format!("pod-{}", self.made));
         pod.metadata.uid = pod.metadata.name.clone();

@@ -4,10 +4,12 @@
 //! newcomer's trap: a pod with the finalizer has not been counted for good yet.
 
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec,
+    Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodTemplateSpec,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kijabi_client::pod_view::PodView;
 
 use crate::pod_control::pod_of;
 use crate::pods::{condition, created};
@@ -74,28 +76,28 @@ fn add_index_variable(container: &mut Container) {
     });
 }
 
-fn note<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+fn note<'a>(pod: &'a PodView, key: &str) -> Option<&'a str> {
     pod.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 /// The pod's index, if it has a valid one.
-pub(crate) fn index_of(pod: &Pod) -> Option<i32> {
+pub(crate) fn index_of(pod: &PodView) -> Option<i32> {
     note(pod, INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
 /// How often the pod's index had failed before it: (counted, ignored).
-pub(crate) fn failures_before(pod: &Pod) -> (i32, i32) {
+pub(crate) fn failures_before(pod: &PodView) -> (i32, i32) {
     let number = |key: &str| note(pod, key).and_then(|text| text.parse().ok()).unwrap_or(0).max(0);
     (number(FAILURES), number(IGNORED_FAILURES))
 }
 
 /// Whether it is still to be counted.
-pub(crate) fn has_finalizer(pod: &Pod) -> bool {
+pub(crate) fn has_finalizer(pod: &PodView) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER)
 }
 
 /// When it ended, as well as can be told.
-pub(crate) fn ended_at(pod: &Pod) -> Timestamp {
+pub(crate) fn ended_at(pod: &PodView) -> Timestamp {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     let ends: Option<Vec<Timestamp>> = statuses
         .into_iter()
@@ -129,14 +131,15 @@ mod tests {
         .unwrap();
         let place = Place { index: 12, failures: Some((2, 0)) };
         let pod = new_pod(&job, Some(place));
-        assert_eq!((index_of(&pod), failures_before(&pod)), (Some(12), (2, 0)));
-        assert!(has_finalizer(&pod));
+        let seen = crate::testing::view(&pod);
+        assert_eq!((index_of(&seen), failures_before(&seen)), (Some(12), (2, 0)));
+        assert!(has_finalizer(&seen));
         let prefix = pod.metadata.generate_name.unwrap();
         assert_eq!((prefix.len(), prefix.ends_with("a-12-")), (58, true));
         let containers = pod.spec.unwrap().containers;
         let variable = &containers[0].env.as_ref().unwrap()[0];
         assert_eq!(variable.name, INDEX_VARIABLE);
-        assert_eq!(index_of(&new_pod(&job, None)), None);
+        assert_eq!(index_of(&crate::testing::view(&new_pod(&job, None))), None);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::Client;
@@ -29,7 +29,7 @@ use crate::worker::{Error, Reconcile, ignore_not_found};
 /// The Job controller.
 pub(crate) struct Jobs {
     pub(crate) cache: Arc<Cache<Job>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) control: PodControl,
     /// With the uid of the Job.
     pub(crate) backoffs: Mutex<BTreeMap<Key, (Option<String>, Backoff)>>,
@@ -117,12 +117,12 @@ impl Jobs {
 /// Takes the finalizer off these pods; with `only_as_seen`, off those that have not changed since.
 pub(crate) async fn release(
     client: &Client,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     only_as_seen: bool,
 ) -> Result<(), Error> {
-    let one = |pod: Arc<Pod>| async move {
+    let one = |pod: Arc<PodView>| async move {
         let Key { namespace, name } = Key::of(&*pod);
-        let api: Api<Pod> = Api::namespaced(client.clone(), &namespace);
+        let api: Api<PodView> = Api::namespaced(client.clone(), &namespace);
         let mut patch = json!({"metadata": {
             "uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [FINALIZER]}});
         if only_as_seen {

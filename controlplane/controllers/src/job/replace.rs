@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::JobSpec;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 
 use super::failure::{Failure, judge};
 use super::indexes::Indexes;
@@ -25,7 +25,7 @@ pub(crate) fn only_failed(spec: &JobSpec) -> bool {
 }
 
 /// Whether a pod has failed: one that is being deleted may never get that far by itself.
-pub(crate) fn is_failed(pod: &Pod, spec: &JobSpec) -> bool {
+pub(crate) fn is_failed(pod: &PodView, spec: &JobSpec) -> bool {
     let is_going = pod.metadata.deletion_timestamp.is_some();
     phase_of(pod) == "Failed" || (!only_failed(spec) && is_going && phase_of(pod) != "Succeeded")
 }
@@ -60,7 +60,7 @@ pub(crate) fn remove(pass: &Pass<'_>, at_least: i32) -> Action {
     if doomed.is_empty() { Action::Nothing } else { Action::Remove(doomed) }
 }
 
-fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>) -> Indexes {
+fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<PodView>>) -> Indexes {
     Indexes::of(pods.filter_map(|pod| index_of(pod)))
 }
 
@@ -68,7 +68,8 @@ fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>) -> Indexes {
 pub(crate) fn places(pass: &mut Pass<'_>, count: usize) -> Vec<Option<Place>> {
     let mut taken = pass.count.done.with(&indexes(pass.count.active.iter()));
     if only_failed(&pass.spec) {
-        let is_going = |pod: &&Arc<Pod>| pod.metadata.deletion_timestamp.is_some() && !is_over(pod);
+        let is_going =
+            |pod: &&Arc<PodView>| pod.metadata.deletion_timestamp.is_some() && !is_over(pod);
         taken = taken.with(&indexes(pass.pods.iter().filter(is_going)));
     }
     if pass.spec.backoff_limit_per_index.is_none() {
@@ -99,8 +100,8 @@ pub(crate) fn places(pass: &mut Pass<'_>, count: usize) -> Vec<Option<Place>> {
 }
 
 /// The failed pods whose successors are still to come, by index.
-pub(crate) fn delayed(pass: &Pass<'_>) -> BTreeMap<i32, Arc<Pod>> {
-    let mut last: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
+pub(crate) fn delayed(pass: &Pass<'_>) -> BTreeMap<i32, Arc<PodView>> {
+    let mut last: BTreeMap<i32, Arc<PodView>> = BTreeMap::new();
     if pass.spec.backoff_limit_per_index.is_none() || !pass.is_indexed() {
         return last;
     }
@@ -108,7 +109,7 @@ pub(crate) fn delayed(pass: &Pass<'_>) -> BTreeMap<i32, Arc<Pod>> {
         indexes(pass.count.active.iter()).with(&pass.count.done).with(&pass.failed_indexes());
     for pod in &pass.count.new_failed {
         let Some(index) = index_of(pod).filter(|index| !over.contains(*index)) else { continue };
-        let age = |pod: &Pod| {
+        let age = |pod: &PodView| {
             let (counted, ignored) = failures_before(pod);
             (counted.saturating_add(ignored), ended_at(pod))
         };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::JobSpec;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::millis_between;
 use kijabi_common::backoff;
 
@@ -31,9 +31,10 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn observe(&mut self, pods: &[Arc<Pod>], spec: &JobSpec) {
+    pub(crate) fn observe(&mut self, pods: &[Arc<PodView>], spec: &JobSpec) {
         // A pod that the Job removed itself, say for a suspension, lost its finalizer first.
-        let counts = |pod: &Pod| has_finalizer(pod) || pod.metadata.deletion_timestamp.is_none();
+        let counts =
+            |pod: &PodView| has_finalizer(pod) || pod.metadata.deletion_timestamp.is_none();
         let failed: Vec<_> =
             pods.iter().filter(|pod| is_failed(pod, spec) && counts(pod)).collect();
         if failed.is_empty() && self.failures.is_empty() {

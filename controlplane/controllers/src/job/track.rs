@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 
 use super::failure::{Failure, judge};
 use super::plan::Pass;
@@ -65,7 +65,7 @@ pub(crate) fn count_ended(pass: &mut Pass<'_>, verdict: Option<&Verdict>) -> boo
 
 fn counts_as_failed(
     pass: &Pass<'_>,
-    pod: &Arc<Pod>,
+    pod: &Arc<PodView>,
     has_failed: bool,
     verdict: Option<&Verdict>,
 ) -> bool {

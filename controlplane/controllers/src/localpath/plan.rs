@@ -77,7 +77,7 @@ pub(crate) fn volume(
             "volumeMode": "Filesystem",
         },
     });
-    serde_json::from_value(volume).map_err(|error| error.to_string())
+    kijabi_client::json::decode(&volume).map_err(|error| error.to_string())
 }
 
 /// The name of the volume that is made for a claim.

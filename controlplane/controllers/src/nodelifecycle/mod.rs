@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use kijabi_client::events::{EventType, Note, Recorder, reference_to};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock;
@@ -35,7 +36,7 @@ struct NodeLifecycle {
     client: Client,
     nodes: Arc<Cache<Node>>,
     leases: Arc<Cache<Lease>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     heard: Mutex<BTreeMap<String, Heard>>,
     zones: Arc<Mutex<Zones>>,
     /// How long a node that has reported may be silent.
@@ -58,7 +59,7 @@ pub(crate) fn start(context: &Context, grace: Duration) {
         client: context.client.clone(),
         nodes: caches.of::<Node>(),
         leases: caches.of::<Lease>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         heard: Mutex::default(),
         zones,
         grace,
@@ -149,14 +150,14 @@ impl NodeLifecycle {
         Ok(())
     }
 
-    async fn mark_not_ready(&self, pod: &Pod) -> Result<(), Error> {
+    async fn mark_not_ready(&self, pod: &PodView) -> Result<(), Error> {
         if !crate::pods::is_ready(pod) {
             return Ok(());
         }
         let key = Key::of(pod);
         let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "False",
             "lastTransitionTime": kijabi_client::time::now_time()}]}});
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
         let params = PatchParams::default();
         ignore_not_found(api.patch_status(&key.name, &params, &Patch::Strategic(patch)).await)?;
         let message = "Node is not ready".to_owned();

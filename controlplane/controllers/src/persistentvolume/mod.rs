@@ -9,9 +9,10 @@ mod reconcile;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::quantity::whole;
 use kijabi_client::volumes::{class_of_volume, phase_of, volume_of};
 use kijabi_client::{Cache, Key, WorkQueue};
@@ -59,7 +60,7 @@ pub(crate) fn start(context: &Context) {
         claims,
         volumes,
         classes,
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         events: context.recorder("persistentvolume-controller"),
     };
     worker::spawn(context, caches, Arc::new(binder), queue, limits::WORKERS);

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_client::volumes::{claim_name, phase_of};
+use kijabi_client::pod_view::PodView;
+use kijabi_client::volumes::phase_of;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
@@ -52,7 +53,7 @@ fn change(meta: &mut ObjectMeta, finalizer: &str, due: Due) {
 struct ClaimProtection {
     client: Client,
     claims: Arc<Cache<PersistentVolumeClaim>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
 }
 
 struct VolumeProtection {
@@ -71,7 +72,7 @@ struct AttributesProtection {
 pub(super) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let (claims, pods) = (caches.of::<PersistentVolumeClaim>(), caches.of::<Pod>());
+    let (claims, pods) = (caches.of::<PersistentVolumeClaim>(), caches.of::<PodView>());
     let to = queue.clone();
     claims.subscribe(move |change| {
         let claim = change.latest();
@@ -123,11 +124,10 @@ pub(super) fn start(context: &Context) {
 
 /// Whether a pod that may run needs the claim. One that is on no node yet will not start with a claim
 /// that is being deleted.
-fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+fn uses(pod: &PodView, claim: &PersistentVolumeClaim) -> bool {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    !node_of(pod).is_empty()
-        && volumes.any(|volume| claim_name(name, volume) == claim.metadata.name)
+    !node_of(pod).is_empty() && volumes.any(|volume| volume.claim_name(name) == claim.metadata.name)
 }
 
 impl Reconcile for ClaimProtection {
@@ -143,7 +143,7 @@ impl Reconcile for ClaimProtection {
                 return Ok(None);
             }
             // The cache may not have heard of a pod yet; the API has.
-            let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+            let pods: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
             if pods.list(&ListParams::default()).await?.iter().any(|pod| uses(pod, &claim)) {
                 return Ok(None);
             }
@@ -226,7 +226,7 @@ mod tests {
         for (node, volume, expected) in
             [("a", &named, true), ("", &named, false), ("a", &own, true), ("a", &other, false)]
         {
-            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"},
+            let pod: PodView = serde_json::from_value(json!({"metadata": {"name": "p"},
                 "spec": {"containers": [], "nodeName": node, "volumes": [volume]}}))
             .unwrap();
             assert_eq!(uses(&pod, &claim), expected, "{node} {volume}");

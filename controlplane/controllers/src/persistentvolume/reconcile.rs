@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kijabi_client::events::Recorder;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::{
     BETA_STORAGE_PROVISIONER, STORAGE_PROVISIONER, annotation, class_of_claim, phase_of, volume_of,
     with_claim,
@@ -35,7 +36,7 @@ pub(super) struct Binder {
     pub(super) claims: Arc<Cache<PersistentVolumeClaim>>,
     pub(super) volumes: Arc<Cache<PersistentVolume>>,
     pub(super) classes: Arc<Cache<StorageClass>>,
-    pub(super) pods: Arc<Cache<Pod>>,
+    pub(super) pods: Arc<Cache<PodView>>,
     pub(super) events: Recorder,
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use serde_json::{Value, json};
 
 use super::behavior::History;
@@ -48,7 +48,7 @@ fn a_new_size_is_within_the_bounds() {
         .unwrap();
         let resources = json!({"requests": {"cpu": draw.of(&QUANTITIES)}});
         let pod = json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
-        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let pod: PodView = serde_json::from_value(pod).unwrap();
         let pods = ["a", "b", "c"].map(|name| draw.pod(&pod, name));
         let mut history = History::default();
         for now in [1_000, 1_015, 1_030].map(at) {
@@ -68,7 +68,7 @@ fn a_new_size_is_within_the_bounds() {
 fn a_huge_utilization_does_not_wrap_round() {
     let pods = ["a", "b"].map(|name| {
         let pod = json!({"metadata": {"name": name}, "status": {"phase": "Running"}});
-        std::sync::Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        std::sync::Arc::new(serde_json::from_value::<PodView>(pod).unwrap())
     });
     let tolerances = Tolerances { down: 0.1, up: 0.1 };
     let present = Present { replicas: 2, pods: &pods, tolerances, now: at(1_000) };

@@ -16,7 +16,7 @@ mod replicas;
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 use parking_lot::Mutex;
 
@@ -38,7 +38,7 @@ pub(crate) fn start(context: &Context) {
     let controller = Arc::new(Autoscalers {
         client: context.client.clone(),
         cache: caches.of::<HorizontalPodAutoscaler>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         events: context.recorder("horizontal-pod-autoscaler"),
         known: Mutex::default(),
     });

@@ -9,8 +9,8 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition as Condition,
     HorizontalPodAutoscalerStatus, MetricStatus,
 };
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::whole_seconds;
 use kijabi_model::quantity::Quantity;
 
@@ -29,7 +29,7 @@ pub(super) struct View<'a> {
     /// Those that it has.
     pub(super) present: i32,
     /// Its pods.
-    pub(super) pods: &'a [Arc<Pod>],
+    pub(super) pods: &'a [Arc<PodView>],
     /// What was measured for each metric, if anything had to be, or why its pods are not known.
     pub(super) measured: Result<Vec<Result<Measured, String>>, Unselected>,
     pub(super) now: Timestamp,

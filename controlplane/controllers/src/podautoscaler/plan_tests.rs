@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use serde_json::{Value, json};
 
 use super::behavior::History;
@@ -33,7 +33,7 @@ fn queue() -> Value {
         "target": {"type": "AverageValue", "averageValue": "10"}}})
 }
 
-fn pods(count: usize) -> Vec<Arc<Pod>> {
+fn pods(count: usize) -> Vec<Arc<PodView>> {
     let one = |index| {
         let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": at(1)}]);
         let value = json!({"metadata": {"name": format!("p{index}")},

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus};
-use k8s_openapi::api::core::v1::Pod;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, message_of};
 use kijabi_model::selector::LabelSelector;
@@ -34,7 +34,7 @@ const CONFLICT_RETRIES: usize = 4;
 pub(crate) struct Autoscalers {
     pub(crate) client: Client,
     pub(crate) cache: Arc<Cache<HorizontalPodAutoscaler>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) events: Recorder,
     pub(crate) known: Mutex<BTreeMap<Key, Known>>,
 }
@@ -147,7 +147,7 @@ impl Autoscalers {
         key: &Key,
         text: &str,
         known: &mut Known,
-    ) -> Result<Vec<Arc<Pod>>, Unselected> {
+    ) -> Result<Vec<Arc<PodView>>, Unselected> {
         if text.is_empty() {
             return Err(Unselected {
                 event: "SelectorRequired",
@@ -162,7 +162,7 @@ impl Autoscalers {
             let what = "couldn't convert selector into a corresponding internal selector object";
             refused("InvalidSelector", format!("{what}: {error}"))
         })?;
-        let matches = |selector: &LabelSelector, pod: &Pod| {
+        let matches = |selector: &LabelSelector, pod: &PodView| {
             let labels = pod.metadata.labels.as_ref();
             selector.matches(|name| labels.and_then(|them| them.get(name)).map(String::as_str))
         };

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::millis_between;
 use kijabi_model::quantity::Quantity;
 
@@ -47,7 +47,7 @@ impl Tolerances {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Present<'a> {
     pub(super) replicas: i32,
-    pub(super) pods: &'a [Arc<Pod>],
+    pub(super) pods: &'a [Arc<PodView>],
     pub(super) tolerances: Tolerances,
     pub(super) now: Timestamp,
 }
@@ -141,7 +141,7 @@ pub(super) fn for_total(present: Present<'_>, total: i64, target: i64) -> Result
             let text = "unable to calculate ready pods: no pods returned by selector while calculating replica count";
             return Err(text.to_owned());
         }
-        let serves = |pod: &&Arc<Pod>| phase_of(pod) == "Running" && is_ready(pod);
+        let serves = |pod: &&Arc<PodView>| phase_of(pod) == "Running" && is_ready(pod);
         (ratio * present.pods.iter().filter(serves).count() as f64).ceil() as i32
     };
     Ok(Proposal { replicas, milli: total, percent: None })
@@ -185,7 +185,7 @@ fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups
 }
 
 /// Whether a pod's CPU is that of its work, and not that of its start.
-fn is_settled(pod: &Pod, value: &PodValue, now: Timestamp) -> bool {
+fn is_settled(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref()).map(|it| it.0);
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else { return false };
     let changed = ready.last_transition_time.as_ref().map_or(started, |it| it.0);
@@ -238,18 +238,18 @@ impl Aim {
 
 /// What pods request of a resource, in thousandths by name; with `container`, what that one does.
 pub(super) fn requests(
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     resource: &str,
     container: &str,
 ) -> Result<BTreeMap<String, i64>, String> {
-    let one = |pod: &Arc<Pod>| {
+    let one = |pod: &Arc<PodView>| {
         let name = pod.metadata.name.clone().unwrap_or_default();
         request(pod, &name, resource, container).map(|milli| (name, milli))
     };
     pods.iter().map(one).collect()
 }
 
-fn request(pod: &Pod, name: &str, resource: &str, container: &str) -> Result<i64, String> {
+fn request(pod: &PodView, name: &str, resource: &str, container: &str) -> Result<i64, String> {
     let spec = pod.spec.as_ref();
     let milli = |quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity| {
         Quantity::parse(&quantity.0).map_or(0, Quantity::milli)
@@ -282,7 +282,7 @@ mod tests {
     use crate::testing::at;
 
     /// Pods `p0` and on, in these phases; all began long ago.
-    fn pods(phases: &[&str]) -> Vec<Arc<Pod>> {
+    fn pods(phases: &[&str]) -> Vec<Arc<PodView>> {
         let one = |(index, phase): (usize, &&str)| {
             let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": at(1)}]);
             let value = json!({"metadata": {"name": format!("p{index}")},
@@ -360,9 +360,9 @@ mod tests {
     #[test]
     fn a_pod_that_warms_up_is_not_believed() {
         let (pods, value) = (pods(&["Running"]), values(&[900])["p0"]);
-        let settled = |pod: &Pod, now| is_settled(pod, &value, at(now));
+        let settled = |pod: &PodView, now| is_settled(pod, &value, at(now));
         assert!(settled(&pods[0], 1_000));
-        let mut young = Pod::clone(&pods[0]);
+        let mut young = PodView::clone(&pods[0]);
         let status = young.status.as_mut().unwrap();
         status.start_time = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(900)));
         let condition = &mut status.conditions.as_mut().unwrap()[0];

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{now, now_time};
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
@@ -42,7 +43,7 @@ impl fmt::Display for Everything {
 
 struct PodGc {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     missing_since: Mutex<BTreeMap<String, Timestamp>>,
 }
@@ -53,7 +54,7 @@ pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::new());
     queue.add(Everything);
     let to = queue.clone();
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         if let Some(pod) = &change.new
             && pod.metadata.deletion_timestamp.is_some()
             && crate::pods::node_of(pod).is_empty()
@@ -64,7 +65,7 @@ pub(crate) fn start(context: &Context) {
     });
     let controller = Arc::new(PodGc {
         client: context.client.clone(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         missing_since: Mutex::default(),
     });
@@ -97,7 +98,7 @@ impl Reconcile for PodGc {
 impl PodGc {
     async fn remove(&self, doomed: &Doomed) -> Result<(), Error> {
         let key = Key::of(doomed.pod.as_ref());
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
         // The cache may be wrong about a node; the API is not.
         let nodes: Api<Node> = Api::all(self.client.clone());
         if doomed.why == Why::NodeGone

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::millis_between;
 
 use crate::nodes;
@@ -34,14 +35,14 @@ pub(crate) enum Why {
 /// A pod to remove.
 #[derive(Clone, Debug)]
 pub(crate) struct Doomed {
-    pub(crate) pod: Arc<Pod>,
+    pub(crate) pod: Arc<PodView>,
     pub(crate) why: Why,
 }
 
 /// Notes since when each node that pods name has been missing.
 pub(crate) fn note_missing(
     missing_since: &mut BTreeMap<String, Timestamp>,
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     is_there: impl Fn(&str) -> bool,
     now: Timestamp,
 ) {
@@ -64,7 +65,7 @@ pub(crate) fn out_of_service(nodes: &[Arc<Node>]) -> BTreeSet<String> {
 
 /// The pods to remove now.
 pub(crate) fn plan(
-    pods: &[Arc<Pod>],
+    pods: &[Arc<PodView>],
     missing_since: &BTreeMap<String, Timestamp>,
     out_of_service: &BTreeSet<String>,
     now: Timestamp,

@@ -13,8 +13,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 use serde::Serialize;
 
@@ -44,7 +44,7 @@ pub(crate) fn start<O: Replicated>(context: &Context) {
     pod_owner::subscribe::<O>(&caches, &expectations, &queue);
     let controller = Arc::new(ReplicaSets {
         cache: caches.of::<O>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         control: PodControl {
             client: context.client.clone(),
             expectations,

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::whole_seconds;
 
 use super::rank;
@@ -23,7 +23,7 @@ pub(crate) enum ScaleStep {
     /// Make so many pods.
     Create(usize),
     /// Delete these.
-    Delete(Vec<Arc<Pod>>),
+    Delete(Vec<Arc<PodView>>),
 }
 
 /// `spec.replicas`, defaulted.
@@ -35,14 +35,14 @@ pub(crate) fn replicas_of(set: &ReplicaSet) -> i32 {
 /// same owner, itself included.
 pub(crate) fn plan(
     set: &ReplicaSet,
-    owned: &[Arc<Pod>],
-    related: &[Arc<Pod>],
+    owned: &[Arc<PodView>],
+    related: &[Arc<PodView>],
     now: Timestamp,
 ) -> Option<ScaleStep> {
     if set.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let active: Vec<Arc<Pod>> = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
+    let active: Vec<Arc<PodView>> = owned.iter().filter(|pod| is_active(pod)).cloned().collect();
     let wanted = replicas_of(set).max(0) as usize;
     if active.len() < wanted {
         return Some(ScaleStep::Create((wanted - active.len()).min(limits::BURST_REPLICAS)));
@@ -56,11 +56,11 @@ pub(crate) fn plan(
 
 /// The `count` pods to go first.
 pub(crate) fn choose(
-    active: &[Arc<Pod>],
-    related: &[Arc<Pod>],
+    active: &[Arc<PodView>],
+    related: &[Arc<PodView>],
     count: usize,
     now: Timestamp,
-) -> Vec<Arc<Pod>> {
+) -> Vec<Arc<PodView>> {
     let mut pods = active.to_vec();
     if count < pods.len() {
         rank::sort(&mut pods, &rank::pods_by_node(related), now);
@@ -81,7 +81,7 @@ pub(crate) enum Failure {
 /// The status that `owned` pods and the outcome of the steps make.
 pub(crate) fn status(
     set: &ReplicaSet,
-    owned: &[Arc<Pod>],
+    owned: &[Arc<PodView>],
     failure: Option<&Failure>,
     now: Timestamp,
 ) -> ReplicaSetStatus {
@@ -89,11 +89,11 @@ pub(crate) fn status(
     let labels = spec.template.and_then(|template| template.metadata).and_then(|meta| meta.labels);
     let labels = labels.unwrap_or_default();
     let seconds = spec.min_ready_seconds.unwrap_or(0);
-    let is_fully_labeled = |pod: &Pod| {
+    let is_fully_labeled = |pod: &PodView| {
         let has = pod.metadata.labels.as_ref();
         labels.iter().all(|(key, value)| has.and_then(|has| has.get(key)) == Some(value))
     };
-    let count = |holds: &dyn Fn(&Pod) -> bool| {
+    let count = |holds: &dyn Fn(&PodView) -> bool| {
         owned.iter().filter(|pod| is_active(pod) && holds(pod)).count() as i32
     };
     let some = |count: i32| (count != 0).then_some(count);
@@ -141,7 +141,11 @@ fn conditions(
 }
 
 /// When the next ready pod becomes available by time alone.
-pub(crate) fn look_again(set: &ReplicaSet, owned: &[Arc<Pod>], now: Timestamp) -> Option<Duration> {
+pub(crate) fn look_again(
+    set: &ReplicaSet,
+    owned: &[Arc<PodView>],
+    now: Timestamp,
+) -> Option<Duration> {
     let seconds = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
     next_available(owned, seconds, now)
 }
@@ -163,7 +167,7 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    fn ready(uid: &str, since: i64) -> Arc<Pod> {
+    fn ready(uid: &str, since: i64) -> Arc<PodView> {
         let labels = json!({"app": "web", "pod-template-hash": "h"});
         pod(uid, json!({"node": "n", "phase": "Running", "ready": since, "labels": labels}))
     }

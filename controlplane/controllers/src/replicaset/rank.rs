@@ -7,14 +7,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::well_known::DELETION_COST;
 
 use crate::pods::{condition, created, is_ready, node_of, phase_of, restarts_of};
 
 /// How many pods of the same owner, other than over ones, are on each node.
-pub(crate) fn pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<String, usize> {
+pub(crate) fn pods_by_node(related: &[Arc<PodView>]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for pod in related.iter().filter(|pod| crate::pods::is_active(pod)) {
         *counts.entry(node_of(pod).to_owned()).or_default() += 1;
@@ -26,10 +26,10 @@ pub(crate) fn pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<String, usize> {
 ///
 /// Differs from Kubernetes: a node's count falls with each pod of it that is to go, so that what is
 /// left is spread evenly; there all pods of a node keep the count that stood at the beginning.
-pub(crate) fn sort(pods: &mut [Arc<Pod>], by_node: &BTreeMap<String, usize>, now: Timestamp) {
+pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>, now: Timestamp) {
     pods.sort_by(|one, other| before_crowd(one, other).then_with(|| after_crowd(one, other, now)));
     let mut left = by_node.clone();
-    let mut ranked: Vec<(Arc<Pod>, usize)> = pods
+    let mut ranked: Vec<(Arc<PodView>, usize)> = pods
         .iter()
         .map(|pod| {
             let count = left.get_mut(node_of(pod));
@@ -51,8 +51,8 @@ pub(crate) fn sort(pods: &mut [Arc<Pod>], by_node: &BTreeMap<String, usize>, now
 }
 
 /// The criteria that come before how crowded the node is.
-fn before_crowd(one: &Pod, other: &Pod) -> Ordering {
-    let is_assigned = |pod: &Pod| !node_of(pod).is_empty();
+fn before_crowd(one: &PodView, other: &PodView) -> Ordering {
+    let is_assigned = |pod: &PodView| !node_of(pod).is_empty();
     is_assigned(one)
         .cmp(&is_assigned(other))
         .then_with(|| phase_rank(one).cmp(&phase_rank(other)))
@@ -61,14 +61,14 @@ fn before_crowd(one: &Pod, other: &Pod) -> Ordering {
 }
 
 /// The criteria that come after it.
-fn after_crowd(one: &Pod, other: &Pod, now: Timestamp) -> Ordering {
+fn after_crowd(one: &PodView, other: &PodView, now: Timestamp) -> Ordering {
     by_ready_time(one, other, now)
         .then_with(|| restarts_of(other).cmp(&restarts_of(one)))
         .then_with(|| by_age(created(one), created(other), now))
         .then_with(|| one.metadata.uid.cmp(&other.metadata.uid))
 }
 
-fn phase_rank(pod: &Pod) -> u8 {
+fn phase_rank(pod: &PodView) -> u8 {
     match phase_of(pod) {
         "Pending" | "" => 0,
         "Unknown" => 1,
@@ -76,7 +76,7 @@ fn phase_rank(pod: &Pod) -> u8 {
     }
 }
 
-fn deletion_cost(pod: &Pod) -> i32 {
+fn deletion_cost(pod: &PodView) -> i32 {
     let annotations = pod.metadata.annotations.as_ref();
     annotations
         .and_then(|annotations| annotations.get(DELETION_COST))
@@ -85,11 +85,11 @@ fn deletion_cost(pod: &Pod) -> i32 {
 }
 
 /// Two ready pods: the one that is ready for a shorter time goes first.
-fn by_ready_time(one: &Pod, other: &Pod, now: Timestamp) -> Ordering {
+fn by_ready_time(one: &PodView, other: &PodView, now: Timestamp) -> Ordering {
     if !(is_ready(one) && is_ready(other)) {
         return Ordering::Equal;
     }
-    let since = |pod: &Pod| {
+    let since = |pod: &PodView| {
         condition(pod, "Ready").and_then(|one| one.last_transition_time.as_ref()).map(|at| at.0)
     };
     by_age(since(one), since(other), now)
@@ -119,7 +119,7 @@ mod tests {
     use serde_json::{Value, json};
 
     /// `first` must go before `second`, whatever their uids.
-    fn assert_order(first: Value, second: Value, related: &[Arc<Pod>]) {
+    fn assert_order(first: Value, second: Value, related: &[Arc<PodView>]) {
         for (uid_of_first, uid_of_second) in [("a", "b"), ("b", "a")] {
             let one = pod(uid_of_first, first.clone());
             let other = pod(uid_of_second, second.clone());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, PostParams};
@@ -22,7 +22,7 @@ use crate::worker::{Error, Reconcile, ignore_not_found};
 /// The controller of ReplicaSets, or of a kind like them.
 pub(crate) struct ReplicaSets<O> {
     pub(crate) cache: Arc<Cache<O>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) control: PodControl,
 }
 
@@ -60,7 +60,7 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
 
 impl<O: Replicated> ReplicaSets<O> {
     /// The pods of all sets of the same owner.
-    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
+    fn related(&self, set: &ReplicaSet) -> Vec<Arc<PodView>> {
         let mut uids = vec![set.metadata.uid.clone().unwrap_or_default()];
         if let Some(owner) = owner::controller_of(&set.metadata) {
             let others = self.cache.indexed("owner", &owner.uid);

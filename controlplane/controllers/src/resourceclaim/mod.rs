@@ -7,10 +7,10 @@ mod reconcile;
 use std::fmt;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use kijabi_client::cache::IndexFn;
-use kijabi_client::resource_claims::{claims_of, consumers_of, devices_of};
+use kijabi_client::pod_view::PodView;
+use kijabi_client::resource_claims::{consumers_of, devices_of};
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::ResourceClaims;
@@ -21,14 +21,14 @@ use crate::{Context, limits, worker};
 /// An item of the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
-    Pod(Key),
+    PodView(Key),
     Claim(Key),
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Pod(key) => write!(f, "pod:{key}"),
+            Self::PodView(key) => write!(f, "pod:{key}"),
             Self::Claim(key) => write!(f, "claim:{key}"),
         }
     }
@@ -57,12 +57,12 @@ impl Watched for ResourceClaimTemplate {
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Work>::new());
-    let (pods, claims) = (caches.of::<Pod>(), caches.of::<ResourceClaim>());
+    let (pods, claims) = (caches.of::<PodView>(), caches.of::<ResourceClaim>());
     let templates = caches.of::<ResourceClaimTemplate>();
     let (to, all) = (queue.clone(), claims.clone());
     pods.subscribe(move |change| {
-        if claims_of(change.latest()).next().is_some() {
-            to.add(Work::Pod(Key::of(&**change.latest())));
+        if change.latest().resource_claims().next().is_some() {
+            to.add(Work::PodView(Key::of(&**change.latest())));
         }
         let uid = change.old.as_ref().and_then(|pod| pod.metadata.uid.as_deref());
         for claim in all.indexed("pod", uid.unwrap_or_default()) {
@@ -72,7 +72,7 @@ pub(crate) fn start(context: &Context) {
     let (to, all) = (queue.clone(), pods.clone());
     let enqueue_users = move |key: &Key| {
         for pod in all.indexed("resourceclaim", &key.to_string()) {
-            to.add(Work::Pod(Key::of(&*pod)));
+            to.add(Work::PodView(Key::of(&*pod)));
         }
     };
     let (to, enqueue) = (queue.clone(), enqueue_users.clone());

@@ -1,7 +1,7 @@
 //! Decisions of the ResourceClaim controller. PURE.
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimStatus, ResourceClaimTemplate};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::resource_claims::{allocation_of, consumers_of, is_protected};
 use kube::api::ObjectMeta;
 
@@ -12,13 +12,17 @@ use crate::pods::{is_over, node_of};
 pub(super) const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 
 /// Whether the pod will never use its claims again.
-pub(super) fn is_done(pod: &Pod) -> bool {
+pub(super) fn is_done(pod: &PodView) -> bool {
     is_over(pod) || pod.metadata.deletion_timestamp.is_some() && node_of(pod).is_empty()
 }
 
 /// The claim for one entry of a pod. Its name depends on the pod's uid instead of being random, so
 /// that a controller that restarts before recording it does not create a second one.
-pub(super) fn generate(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
+pub(super) fn generate(
+    pod: &PodView,
+    entry: &str,
+    template: &ResourceClaimTemplate,
+) -> ResourceClaim {
     let prefix = format!("{:.180}", pod.metadata.name.as_deref().unwrap_or_default());
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let metadata = template.spec.metadata.clone().unwrap_or_default();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use k8s_openapi::api::core::v1::PodResourceClaim;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::resource_claims::{
-    FINALIZER, allocation_of, check_owner, claims_of, consumers_of, is_protected, is_reserved_for,
-    reserve_for,
+    FINALIZER, allocation_of, check_owner, consumers_of, is_protected, is_reserved_for, reserve_for,
 };
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -22,7 +22,7 @@ use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 
 pub(super) struct ResourceClaims {
     pub(super) client: Client,
-    pub(super) pods: Arc<Cache<Pod>>,
+    pub(super) pods: Arc<Cache<PodView>>,
     pub(super) claims: Arc<Cache<ResourceClaim>>,
     pub(super) templates: Arc<Cache<ResourceClaimTemplate>>,
     pub(super) events: Recorder,
@@ -34,7 +34,7 @@ impl Reconcile for ResourceClaims {
 
     async fn reconcile(&self, work: &Work) -> Result<Option<Duration>, Error> {
         match work {
-            Work::Pod(key) => self.sync_pod(key).await?,
+            Work::PodView(key) => self.sync_pod(key).await?,
             Work::Claim(key) => ignore_not_found(self.sync_claim(key).await)?,
         }
         Ok(None)
@@ -46,7 +46,7 @@ impl ResourceClaims {
         let Some(pod) = self.pods.get(key).filter(|pod| crate::pods::is_active(pod)) else {
             return Ok(());
         };
-        let entries: Vec<_> = claims_of(&pod).collect();
+        let entries: Vec<_> = pod.resource_claims().collect();
         for (entry, name) in entries {
             if let Some(name) = name.get() {
                 self.reserve(&pod, &Key::new(&key.namespace, name)).await?;
@@ -61,7 +61,7 @@ impl ResourceClaims {
     }
 
     /// Creates the claim for an entry and records its name in the pod's status.
-    async fn generate(&self, pod: &Pod, entry: &PodResourceClaim) -> Result<(), Error> {
+    async fn generate(&self, pod: &PodView, entry: &PodResourceClaim) -> Result<(), Error> {
         let (key, uid) = (Key::of(pod), pod.uid().unwrap_or_default());
         let name = entry.resource_claim_template_name.as_deref().unwrap_or_default();
         let template = self.templates.get(&Key::new(&key.namespace, name)).ok_or_else(|| {
@@ -80,13 +80,13 @@ impl ResourceClaims {
         let status = json!({"name": entry.name, "resourceClaimName": claim.name_any()});
         let patch =
             json!({"metadata": {"uid": uid}, "status": {"resourceClaimStatuses": [status]}});
-        let pods = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+        let pods = Api::<PodView>::namespaced(self.client.clone(), &key.namespace);
         pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
         Ok(())
     }
 
     /// Reserves an allocated claim for a pod that bypassed the scheduler.
-    async fn reserve(&self, pod: &Pod, key: &Key) -> kube::Result<()> {
+    async fn reserve(&self, pod: &PodView, key: &Key) -> kube::Result<()> {
         let Some(claim) = self.claims.get(key) else { return Ok(()) };
         let uid = pod.uid().unwrap_or_default();
         if node_of(pod).is_empty()
@@ -139,11 +139,11 @@ impl ResourceClaims {
 
     /// Whether a pod is done or gone. The cache cannot prove absence: it may not have the pod yet.
     async fn is_done(&self, key: &Key, uid: &str) -> kube::Result<bool> {
-        let is_it = |pod: &Pod| pod.metadata.uid.as_deref() == Some(uid);
+        let is_it = |pod: &PodView| pod.metadata.uid.as_deref() == Some(uid);
         if let Some(pod) = self.pods.get(key).filter(|pod| is_it(pod)) {
             return Ok(plan::is_done(&pod));
         }
-        let pods = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+        let pods = Api::<PodView>::namespaced(self.client.clone(), &key.namespace);
         Ok(pods.get_opt(&key.name).await?.is_none_or(|pod| !is_it(&pod) || plan::is_done(&pod)))
     }
 }

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, Service};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock::{self, Instant};
@@ -20,7 +21,7 @@ use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::plan::Charges;
 use crate::gc::Census;
@@ -37,7 +38,7 @@ const PERIOD: Duration = Duration::from_secs(5 * 60);
 struct Controller {
     client: Client,
     quotas: Arc<Cache<ResourceQuota>>,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     services: Arc<Cache<Service>>,
     census: Arc<Census>,
     /// When each quota was last seen to change.
@@ -53,7 +54,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     let queue = Arc::new(WorkQueue::<String>::new());
     let caches = context.inputs();
     let quotas = caches.of::<ResourceQuota>();
-    let (pods, services) = (caches.of::<Pod>(), caches.of::<Service>());
+    let (pods, services) = (caches.of::<PodView>(), caches.of::<Service>());
     let changed = Arc::new(Mutex::<BTreeMap<Key, Instant>>::default());
 
     let (to, times) = (queue.clone(), changed.clone());
@@ -83,7 +84,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     let look = limited(&queue);
     pods.subscribe(move |change| {
         // Only its end, its deletion and a resize change what a pod that is there counts for.
-        let state = |pod: &Pod| {
+        let state = |pod: &PodView| {
             (
                 crate::pods::is_over(pod),
                 pod.metadata.deletion_timestamp.is_some(),
@@ -202,7 +203,9 @@ impl Controller {
                 |(seen, _): &(String, _)| *seen == version && meta.deletion_timestamp.is_none();
             let charge = known.remove(&uid).filter(same).map(|(_, charge)| charge);
             let charge = charge.unwrap_or_else(|| {
-                Arc::new(Charge::of("", "pods", &value_of(pod.as_ref()), now()))
+                let status = json!({"phase": crate::pods::phase_of(&pod)});
+                let pod = json!({"metadata": meta, "spec": pod.spec, "status": status});
+                Arc::new(Charge::of("", "pods", &pod, now()))
             });
             fresh.insert(uid, (version, charge));
         }
@@ -216,7 +219,7 @@ impl Controller {
         let key = Key::of(quota);
         let api: Api<ResourceQuota> = Api::namespaced(self.client.clone(), &key.namespace);
         let mut object = quota.clone();
-        object.status = serde_json::from_value(status).ok();
+        object.status = kijabi_client::json::decode(&status).ok();
         match api.replace_status(&key.name, &PostParams::default(), &object).await {
             Err(error) if code_of(&error) == 404 => Ok(()),
             outcome => outcome.map(drop).map_err(Error::from),

@@ -4,10 +4,12 @@
 //! gets the data of the one before it.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume,
+    PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kijabi_client::pod_view::PodView;
 use kube::Resource;
 
 use crate::owner::reference_to;
@@ -68,7 +70,7 @@ fn is_to<O: Resource<DynamicType = ()>>(reference: &OwnerReference, owner: &O) -
 }
 
 /// Why a claim that is there cannot be used by a new pod: it is going, or goes with an earlier pod.
-pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<String> {
+pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &PodView) -> Option<String> {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let mut owners = claim.metadata.owner_references.iter().flatten();
     let is_going = claim.metadata.deletion_timestamp.is_some()
@@ -81,7 +83,7 @@ pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<Strin
 pub(super) fn owners(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,
-    pod: &Pod,
+    pod: &PodView,
     is_wanted: bool,
 ) -> Owners {
     let policy =
@@ -125,7 +127,7 @@ mod tests {
         .unwrap()
     }
 
-    fn pod() -> Pod {
+    fn pod<P: serde::de::DeserializeOwned>() -> P {
         serde_json::from_value(json!({"metadata": {"name": "db-3", "uid": "p"}, "spec": {
             "containers": [], "volumes": [{"name": "data", "emptyDir": {}}, {"name": "tmp"}]}}))
         .unwrap()
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_pod_gets_the_claims_of_its_number() {
-        let (set, mut pod) = (set(&json!({})), pod());
+        let (set, mut pod) = (set(&json!({})), pod::<Pod>());
         mount(&set, 3, &mut pod);
         let volumes = pod.spec.unwrap().volumes.unwrap();
         let names: Vec<_> = volumes.iter().map(|volume| volume.name.as_str()).collect();

@@ -1,7 +1,7 @@
 //! Seeded property test: the plan holds for values at the ends of what validation allows.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 use serde_json::json;
 
 use super::plan::{View, plan};
@@ -21,7 +21,7 @@ fn a_pass_creates_a_burst_at_most_and_only_wanted_ordinals() {
                     "rollingUpdate": {"partition": draw.count(), "maxUnavailable": draw.portion()}}}}))
         .unwrap();
         let names = [0, 1, 2, i32::MAX - 1, i32::MAX].map(|ordinal| format!("db-{ordinal}"));
-        let pods = names.map(|name| draw.pod(&Pod::default(), &name));
+        let pods = names.map(|name| draw.pod(&PodView::default(), &name));
         let view = View::new(&set, ("old", "new"), &pods, at(1_000));
         let created = plan(&view).create;
         assert!(created.len() <= BURST_REPLICAS, "seed {seed}");

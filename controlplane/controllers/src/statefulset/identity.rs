@@ -3,7 +3,9 @@
 //! Owns: making a pod of a number, and reading the number back. Must not know: when pods are made.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kijabi_client::pod_view::PodView;
 use serde_json::{Value, json};
 
 use super::claims;
@@ -14,7 +16,7 @@ const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// The number of a pod of the set; none if its name is not one of the set's.
-pub(crate) fn ordinal_of(set: &StatefulSet, pod: &Pod) -> Option<i32> {
+pub(crate) fn ordinal_of(set: &StatefulSet, pod: &PodView) -> Option<i32> {
     let (parent, number) = pod.metadata.name.as_deref()?.rsplit_once('-')?;
     let is_number = number.bytes().all(|digit| digit.is_ascii_digit());
     (is_number && Some(parent) == set.metadata.name.as_deref())
@@ -44,13 +46,13 @@ pub(crate) fn new_pod(
 }
 
 /// The name of the revision that a pod was made from.
-pub(crate) fn revision_of(pod: &Pod) -> &str {
+pub(crate) fn revision_of(pod: &PodView) -> &str {
     let labels = pod.metadata.labels.as_ref();
     labels.and_then(|labels| labels.get(POD_LABEL)).map(String::as_str).unwrap_or_default()
 }
 
 /// The merge patch that gives a pod back the labels with its name and number, if it lost the first.
-pub(crate) fn lost_label(pod: &Pod) -> Option<Value> {
+pub(crate) fn lost_label(pod: &PodView) -> Option<Value> {
     let labels = pod.metadata.labels.as_ref();
     let has = labels.and_then(|labels| labels.get(NAME_LABEL));
     let name = pod.metadata.name.as_ref();
@@ -67,7 +69,7 @@ mod tests {
         let set: StatefulSet = serde_json::from_value(json!({
             "metadata": {"name": "my-db"}, "spec": {"selector": {}, "template": {}, "serviceName": "db"}}))
         .unwrap();
-        let pod = new_pod(&set, PodTemplateSpec::default(), "my-db-h", 12);
+        let pod = crate::testing::view(&new_pod(&set, PodTemplateSpec::default(), "my-db-h", 12));
         assert_eq!((ordinal_of(&set, &pod), revision_of(&pod)), (Some(12), "my-db-h"));
         assert_eq!(lost_label(&pod), None);
         let spec = pod.spec.unwrap();
@@ -84,7 +86,7 @@ mod tests {
             ("db-0", None),
             ("my-db-99999999999", None),
         ] {
-            let mut pod = Pod::default();
+            let mut pod = PodView::default();
             pod.metadata.name = Some(name.to_owned());
             assert_eq!(ordinal_of(&set, &pod), expected, "{name}");
             assert!(lost_label(&pod).is_some());

@@ -15,8 +15,9 @@ mod storage;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::StatefulSets;
@@ -38,7 +39,7 @@ pub(crate) fn start(context: &Context) {
         history::on_revision(change, &sets, &to);
     });
     // A new claim may need its owner, and a pending pod needs a deleted claim again.
-    let (to, sets, pods) = (queue.clone(), caches.of::<StatefulSet>(), caches.of::<Pod>());
+    let (to, sets, pods) = (queue.clone(), caches.of::<StatefulSet>(), caches.of::<PodView>());
     caches.of::<PersistentVolumeClaim>().subscribe(move |change| {
         if change.old.is_some() && change.new.is_some() {
             return;
@@ -53,7 +54,7 @@ pub(crate) fn start(context: &Context) {
     let controller = Arc::new(StatefulSets {
         cache: caches.of::<StatefulSet>(),
         revisions: caches.of::<ControllerRevision>(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         control: PodControl {
             client: context.client.clone(),
             expectations,

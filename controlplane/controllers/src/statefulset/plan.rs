@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 
 use super::identity::{lost_label, ordinal_of, revision_of};
 use crate::limits;
@@ -27,7 +27,7 @@ pub(crate) struct View<'a> {
     /// The name of the present template's revision.
     pub(crate) update: &'a str,
     /// By number.
-    pub(crate) pods: BTreeMap<i32, Arc<Pod>>,
+    pub(crate) pods: BTreeMap<i32, Arc<PodView>>,
     pub(crate) now: Timestamp,
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct View<'a> {
 pub(crate) struct Steps {
     /// Numbers of new pods, and whether they get the present template.
     pub(crate) create: Vec<(i32, bool)>,
-    pub(crate) delete: Vec<Arc<Pod>>,
+    pub(crate) delete: Vec<Arc<PodView>>,
     /// Pods that lost the label with their name.
-    pub(crate) label: Vec<Arc<Pod>>,
+    pub(crate) label: Vec<Arc<PodView>>,
     /// Whether it is the turn of the pods beyond the set's size.
     pub(crate) shrinks: bool,
 }
@@ -56,10 +56,10 @@ impl<'a> View<'a> {
     pub(crate) fn new(
         set: &'a StatefulSet,
         revisions: (&'a str, &'a str),
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
         now: Timestamp,
     ) -> Self {
-        let numbered = |pod: &Arc<Pod>| Some((ordinal_of(set, pod)?, pod.clone()));
+        let numbered = |pod: &Arc<PodView>| Some((ordinal_of(set, pod)?, pod.clone()));
         let pods = pods.iter().filter_map(numbered).collect();
         let spec = set.spec.clone().unwrap_or_default();
         Self { set, spec, current: revisions.0, update: revisions.1, pods, now }
@@ -91,12 +91,12 @@ impl<'a> View<'a> {
     }
 
     /// Whether a pod runs, is ready, and has been for long enough.
-    pub(crate) fn is_available(&self, pod: &Pod) -> bool {
+    pub(crate) fn is_available(&self, pod: &PodView) -> bool {
         phase_of(pod) == "Running" && is_available(pod, self.min_ready_seconds(), self.now)
     }
 
     /// Whether a pod serves and goes on to.
-    fn is_healthy(&self, pod: &Pod) -> bool {
+    fn is_healthy(&self, pod: &PodView) -> bool {
         self.is_available(pod) && !is_going(pod)
     }
 
@@ -105,7 +105,7 @@ impl<'a> View<'a> {
         let strategy = self.spec.update_strategy.as_ref();
         if strategy.is_some_and(|it| it.rolling_update.is_none()) && self.rolling().is_some() {
             // Without a partition, the pods that the update has not reached yet stand for one.
-            let is_old = |pod: &&Arc<Pod>| !is_going(pod) && revision_of(pod) == self.current;
+            let is_old = |pod: &&Arc<PodView>| !is_going(pod) && revision_of(pod) == self.current;
             let before = usize::try_from(ordinal - self.ordinals().start).unwrap_or(0);
             return self.current == self.update
                 || self.pods.values().filter(is_old).count() <= before;
@@ -120,7 +120,7 @@ impl<'a> View<'a> {
     }
 }
 
-fn is_going(pod: &Pod) -> bool {
+fn is_going(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
@@ -235,7 +235,7 @@ fn update_several(view: &View<'_>, max_unavailable: i32, steps: &mut Steps) {
 }
 
 /// Whether a pod is ready while it runs.
-pub(crate) fn is_running_and_ready(pod: &Pod) -> bool {
+pub(crate) fn is_running_and_ready(pod: &PodView) -> bool {
     phase_of(pod) == "Running" && is_ready(pod)
 }
 

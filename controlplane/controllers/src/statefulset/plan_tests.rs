@@ -20,9 +20,9 @@ fn set(spec: Value) -> StatefulSet {
 }
 
 /// A pod of a number. `state`: a phase, or `Ready`, or `Going`.
-fn pod(set: &StatefulSet, ordinal: i32, revision: &str, state: &str) -> Arc<Pod> {
+fn pod(set: &StatefulSet, ordinal: i32, revision: &str, state: &str) -> Arc<PodView> {
     let template = set.spec.clone().unwrap().template;
-    let mut pod = new_pod(set, template, revision, ordinal);
+    let mut pod = crate::testing::view(&new_pod(set, template, revision, ordinal));
     pod.metadata.uid = pod.metadata.name.clone();
     let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": time(0)}]);
     let serves = matches!(state, "Ready" | "Going");
@@ -37,7 +37,7 @@ fn pod(set: &StatefulSet, ordinal: i32, revision: &str, state: &str) -> Arc<Pod>
 }
 
 /// `+N` for a pod that is made (`+N'` of the template before), `-N` for one that goes.
-fn planned(set: &StatefulSet, pods: &[Arc<Pod>]) -> String {
+fn planned(set: &StatefulSet, pods: &[Arc<PodView>]) -> String {
     let view = View::new(set, ("old", "new"), pods, at(100));
     let steps = plan(&view);
     let made = steps
@@ -132,7 +132,7 @@ fn a_huge_set_is_planned_in_parts() {
 #[test]
 fn a_crash_after_any_single_request_changes_nothing_about_the_end() {
     for policy in ["OrderedReady", "Parallel"] {
-        let mut pods: Vec<Arc<Pod>> = Vec::new();
+        let mut pods: Vec<Arc<PodView>> = Vec::new();
         for (replicas, revision) in [(4, "a"), (4, "b"), (2, "b"), (3, "a"), (0, "a")] {
             let set = set(json!({"replicas": replicas, "podManagementPolicy": policy}));
             for round in 0.. {

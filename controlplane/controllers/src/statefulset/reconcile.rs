@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kijabi_client::events::EventType;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -26,7 +27,7 @@ use crate::worker::{Error, Reconcile, ignore_not_found};
 pub(crate) struct StatefulSets {
     pub(crate) cache: Arc<Cache<StatefulSet>>,
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
-    pub(crate) pods: Arc<Cache<Pod>>,
+    pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) control: PodControl,
     pub(crate) storage: Storage,
 }
@@ -52,7 +53,7 @@ impl Reconcile for StatefulSets {
             set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1).max(0) as usize;
         let pause = self.control.pause(&*set, replicas);
         let is_caught_up = pause.is_none();
-        let is_member = |pod: &Pod| ordinal_of(&set, pod).is_some();
+        let is_member = |pod: &PodView| ordinal_of(&set, pod).is_some();
         let pods = claim_pods(client, &*set, &self.pods, is_member).await?;
         let (newest, current) = (&history.newest, current_of(&set, &history));
         let view = View::new(&set, (name_of(current), name_of(newest)), &pods, now());
@@ -84,7 +85,7 @@ fn name_of(revision: &ControllerRevision) -> &str {
 /// The template that a revision holds.
 fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Error> {
     let data = revision.data.as_ref().map(|data| data.0["spec"]["template"].clone());
-    serde_json::from_value(data.unwrap_or_default()).map_err(|error| {
+    kijabi_client::json::decode(&data.unwrap_or_default()).map_err(|error| {
         Error::NotYet(format!("revision {} holds no template: {error}", name_of(revision)))
     })
 }
@@ -102,7 +103,7 @@ impl StatefulSets {
         for pod in &steps.label {
             let Some(patch) = lost_label(pod) else { continue };
             let Key { namespace, name } = Key::of(&**pod);
-            let api: Api<Pod> = Api::namespaced(self.control.client.clone(), &namespace);
+            let api: Api<PodView> = Api::namespaced(self.control.client.clone(), &namespace);
             let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
             ignore_not_found(patched)?;
             let owner = set.metadata.name.as_deref().unwrap_or_default();
@@ -137,7 +138,7 @@ impl StatefulSets {
         &self,
         set: &StatefulSet,
         history: &History,
-        pods: &[Arc<Pod>],
+        pods: &[Arc<PodView>],
     ) -> Result<(), Error> {
         let current = name_of(current_of(set, history));
         let is_used = |one: &ControllerRevision| {

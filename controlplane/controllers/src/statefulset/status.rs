@@ -3,7 +3,7 @@
 //! Owns: what counts as what, and when a rollout is over. Must not know: the steps.
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
-use k8s_openapi::api::core::v1::Pod;
+use kijabi_client::pod_view::PodView;
 
 use super::identity::revision_of;
 use super::plan::{View, is_running_and_ready};
@@ -11,10 +11,11 @@ use super::plan::{View, is_running_and_ready};
 /// The status that `view` makes. Only who acted on the present spec may say so (`has_acted`).
 pub(crate) fn status(view: &View<'_>, has_acted: bool) -> StatefulSetStatus {
     let before = view.set.status.clone().unwrap_or_default();
-    let count =
-        |holds: &dyn Fn(&Pod) -> bool| view.pods.values().filter(|pod| holds(pod)).count() as i32;
+    let count = |holds: &dyn Fn(&PodView) -> bool| {
+        view.pods.values().filter(|pod| holds(pod)).count() as i32
+    };
     let some = |count: i32| (count != 0).then_some(count);
-    let is_of = |pod: &Pod, revision: &str| {
+    let is_of = |pod: &PodView, revision: &str| {
         pod.metadata.deletion_timestamp.is_none() && revision_of(pod) == revision
     };
     let ready = count(&is_running_and_ready);

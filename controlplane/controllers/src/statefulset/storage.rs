@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key};
 use kube::Client;
 use kube::api::{Api, ObjectMeta, PostParams};
@@ -46,7 +47,7 @@ impl Storage {
             let name = view.set.metadata.name.as_deref().unwrap_or_default();
             let name = Some(format!("{name}-{ordinal}"));
             let metadata = ObjectMeta { name, ..ObjectMeta::default() };
-            let pod = Pod { metadata, ..Pod::default() };
+            let pod = PodView { metadata, ..PodView::default() };
             if let Err(error) = self.make(view, *ordinal, &pod).await {
                 let message = said("Create Pod", &pod, view, &format!("failed error: {error}"));
                 self.events.note(view.set, EventType::Warning, "FailedCreate", "", message);
@@ -62,7 +63,7 @@ impl Storage {
     }
 
     /// Makes the claims of a pod that are missing.
-    async fn make(&self, view: &View<'_>, ordinal: i32, pod: &Pod) -> Result<(), Error> {
+    async fn make(&self, view: &View<'_>, ordinal: i32, pod: &PodView) -> Result<(), Error> {
         for (_, claim) in claims(view.set, ordinal) {
             if let Some(there) = self.cache.get(&Key::of(&claim)) {
                 obstacle(&there, pod).map_or(Ok(()), |why| Err(Error::NotYet(why)))?;
@@ -90,7 +91,7 @@ impl Storage {
         Ok(())
     }
 
-    async fn keep_owners(&self, view: &View<'_>, ordinal: i32, pod: &Pod) -> Result<(), Error> {
+    async fn keep_owners(&self, view: &View<'_>, ordinal: i32, pod: &PodView) -> Result<(), Error> {
         for (_, claim) in claims(view.set, ordinal) {
             let Some(claim) = self.cache.get(&Key::of(&claim)) else { continue };
             let (api, name) = self.api(&claim);
@@ -118,7 +119,7 @@ impl Storage {
 }
 
 /// What was done for which pod of which set, and how it ended.
-fn said(what: &str, pod: &Pod, view: &View<'_>, end: &str) -> String {
+fn said(what: &str, pod: &PodView, view: &View<'_>, end: &str) -> String {
     let (pod, set) = (pod.metadata.name.as_deref(), view.set.metadata.name.as_deref());
     format!("{what} {} in StatefulSet {} {end}", pod.unwrap_or_default(), set.unwrap_or_default())
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Taint, Toleration};
 use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::cache::IndexFn;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::resource_claims::{consumers_of, devices_of};
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
@@ -24,7 +25,7 @@ use crate::{Context, limits, worker};
 
 struct DeviceTaintEviction {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     claims: Arc<Cache<ResourceClaim>>,
     slices: Arc<Cache<ResourceSlice>>,
     /// By claim, for taints without `timeAdded`.
@@ -57,7 +58,7 @@ pub(crate) fn start(context: &Context) {
     });
     let controller = Arc::new(DeviceTaintEviction {
         client: context.client.clone(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         claims,
         slices,
         first_seen: Mutex::default(),
@@ -126,7 +127,7 @@ impl DeviceTaintEviction {
             .collect()
     }
 
-    async fn evict(&self, pod: &Pod) -> Result<(), Error> {
+    async fn evict(&self, pod: &PodView) -> Result<(), Error> {
         let (reason, message) = ("DeviceTaintManagerEviction", "Marking for deletion".to_owned());
         self.events.note(pod, EventType::Normal, reason, "", message);
         super::delete(&self.client, pod, "DeletionByDeviceTaintManager", "Device Taint manager")

@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Taint};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::events::{EventType, Recorder};
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
@@ -27,7 +28,7 @@ use crate::{Context, limits, worker};
 
 struct TaintEviction {
     client: Client,
-    pods: Arc<Cache<Pod>>,
+    pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     /// When each pod was first seen under a taint without a time.
     first_seen: Mutex<BTreeMap<Key, Timestamp>>,
@@ -39,7 +40,7 @@ pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let to = queue.clone();
-    let pods = caches.of::<Pod>();
+    let pods = caches.of::<PodView>();
     caches.of::<Node>().subscribe(move |change| {
         let taints = |node: &Option<Arc<Node>>| node.as_ref().map(|node| no_execute(node));
         let (before, after) = (taints(&change.old), taints(&change.new));
@@ -52,7 +53,7 @@ pub(crate) fn start(context: &Context) {
     });
     let to = queue.clone();
     let nodes = caches.of::<Node>();
-    caches.of::<Pod>().subscribe(move |change| {
+    caches.of::<PodView>().subscribe(move |change| {
         let node = nodes.get(&Key::new("", node_of(change.latest())));
         if change.new.is_none() || node.is_some_and(|node| !no_execute(&node).is_empty()) {
             to.add(Key::of(change.latest().as_ref()));
@@ -60,7 +61,7 @@ pub(crate) fn start(context: &Context) {
     });
     let controller = Arc::new(TaintEviction {
         client: context.client.clone(),
-        pods: caches.of::<Pod>(),
+        pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         first_seen: Mutex::default(),
         events: context.recorder("taint-eviction-controller"),
@@ -102,7 +103,7 @@ impl Reconcile for TaintEviction {
 }
 
 impl TaintEviction {
-    async fn evict(&self, key: &Key, pod: &Pod) -> Result<(), Error> {
+    async fn evict(&self, key: &Key, pod: &PodView) -> Result<(), Error> {
         let message = format!("Marking for deletion Pod {key}");
         self.events.note(pod, EventType::Normal, "TaintManagerEviction", "", message);
         delete(&self.client, pod, "DeletionByTaintManager", "Taint manager").await
@@ -110,9 +111,9 @@ impl TaintEviction {
 }
 
 /// Marks a pod as a `DisruptionTarget` and deletes it.
-async fn delete(client: &Client, pod: &Pod, reason: &str, manager: &str) -> Result<(), Error> {
+async fn delete(client: &Client, pod: &PodView, reason: &str, manager: &str) -> Result<(), Error> {
     let key = Key::of(pod);
-    let api: Api<Pod> = Api::namespaced(client.clone(), &key.namespace);
+    let api: Api<PodView> = Api::namespaced(client.clone(), &key.namespace);
     for step in plan::eviction(pod, reason, manager, now()) {
         let uid = pod.metadata.uid.clone();
         match step {

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition, Taint, Toleration};
+use k8s_openapi::api::core::v1::{PodCondition, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
+use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{millis_between, whole_seconds};
 
 use crate::pods::{condition, created, is_active};
@@ -24,7 +25,7 @@ pub(crate) enum Fate {
 ///
 /// Differs from Kubernetes: a stay is counted from the taint's `timeAdded`, so that it is not begun
 /// anew when the controller restarts; there it is counted from when the controller saw the taint.
-pub(crate) fn plan(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Fate {
+pub(crate) fn plan(pod: &PodView, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Fate {
     if !is_active(pod) {
         return Fate::Stays;
     }
@@ -69,7 +70,7 @@ pub(crate) enum EvictionStep {
 
 /// The pod is marked first, so that a Job's failure policy sees why it ended.
 pub(crate) fn eviction(
-    pod: &Pod,
+    pod: &PodView,
     reason: &str,
     manager: &str,
     now: Timestamp,
@@ -141,7 +142,7 @@ mod tests {
         }
     }
 
-    fn tolerating(tolerations: &Value) -> Pod {
+    fn tolerating(tolerations: &Value) -> PodView {
         serde_json::from_value(json!({"spec": {"containers": [], "tolerations": tolerations}}))
             .unwrap()
     }

@@ -17,6 +17,7 @@ use crate::pod::PodInfo;
 use crate::run::Shared;
 use crate::schedule::{Advice, Victims};
 use crate::watch::Objects;
+use crate::watched_pod::WatchedPod;
 
 /// The highest score that an extender gives.
 const PRIORITY_MAX: i64 = 10;
@@ -129,7 +130,7 @@ impl Extender {
         &self,
         pod: &Pod,
         advice: &mut Advice,
-        pods: &Cache<Pod>,
+        pods: &Cache<WatchedPod>,
         shared: &Shared,
     ) -> Result<(), String> {
         if self.spec.preempt_verb.is_empty() {
@@ -144,7 +145,7 @@ impl Extender {
                 let cluster = &shared.state.lock().cluster;
                 cluster.node(cluster.find(node)?).pods.get(uid)?.key.clone()
             };
-            pods.get(&key).map(|victim| json!(victim))
+            pods.get(&key)?.whole.as_ref().map(|victim| json!(victim))
         };
         let mut proposed = Map::new();
         for (node, victims) in &advice.victims {

@@ -127,7 +127,7 @@ impl TestPods {
     }
 
     async fn create(&self, node: &str) -> anyhow::Result<()> {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kijabi_client::json::decode(&json!({
             "metadata": {"generateName": "kijabi-doctor-", "labels": {LABEL: self.run}},
             "spec": {
                 "nodeName": node,

@@ -4,10 +4,11 @@
 //! connection for a host and queues requests once the server's stream limit is reached, so watches
 //! would block all other calls. Here another connection is opened instead.
 
+mod calls;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -21,7 +22,7 @@ use kube::client::{Body, ConfigExt as _};
 use parking_lot::Mutex;
 use tower::{BoxError, ServiceBuilder};
 
-use super::calls::Call;
+use self::calls::Call;
 
 /// Requests and watches on one connection. API servers take at least 100.
 const STREAMS_MAX: usize = 90;
@@ -39,11 +40,11 @@ type Connection = hyper_util::client::legacy::Client<Connector, Body>;
 
 /// A client for `config`. It connects directly, whatever proxy the environment names. Its requests
 /// count in the metrics of `component`.
-pub(crate) fn client(
+pub fn client(
     config: &kube::Config,
     component: Option<Component>,
     prepare: fn(Request<Body>) -> Request<Body>,
-) -> anyhow::Result<kube::Client> {
+) -> Result<kube::Client, BoxError> {
     let pool =
         Arc::new(Pool { component, connector: connector(config)?, connections: Mutex::default() });
     let retry = tower::retry::RetryLayer::new(RetryPolicy::server_retry());
@@ -57,13 +58,14 @@ pub(crate) fn client(
     Ok(kube::Client::new(service, config.default_namespace.clone()))
 }
 
-fn connector(config: &kube::Config) -> anyhow::Result<Connector> {
+fn connector(config: &kube::Config) -> Result<Connector, BoxError> {
     let tcp = kijabi_net::http::tcp(config.connect_timeout);
     let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let names: Arc<dyn ResolveServerName + Send + Sync> = match config.tls_server_name.clone() {
         Some(name) => {
-            Arc::new(FixedServerNameResolver::new(name.try_into().context("tls-server-name")?))
+            let name = name.try_into().map_err(|error| format!("tls-server-name: {error}"))?;
+            Arc::new(FixedServerNameResolver::new(name))
         }
         None => Arc::new(DefaultServerNameResolver::default()),
     };

@@ -3,7 +3,8 @@
 //! Owns: the local copy. Must not know: why anyone wants it. A newcomer's trap: subscribers run on
 //! the watch's own task, in order, after the copy changed; they must only note keys, never wait.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod objects;
+
 use std::fmt;
 use std::mem::take;
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use self::objects::{Object, Objects};
 use crate::WorkQueue;
 use crate::metrics::Held;
-use crate::watch::{Decoded, events, map, retrying};
+use crate::watch::{Decoded, events_with, map, retrying};
 
 /// Namespace and name of an object; the namespace is empty for cluster-scoped kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,43 +80,32 @@ pub type IndexFn<K> = fn(&K) -> Vec<String>;
 
 type Subscriber<K> = Box<dyn Fn(&ObjectChange<K>) + Send + Sync>;
 
-struct Index<K> {
-    name: &'static str,
-    values_of: IndexFn<K>,
-    entries: BTreeMap<String, BTreeMap<Key, Arc<K>>>,
-}
-
-struct Inner<K> {
-    objects: BTreeMap<Key, Arc<K>>,
-    indexes: Vec<Index<K>>,
-}
-
 /// The local copy of all objects of one kind that a watch selects.
 pub struct Cache<K> {
-    inner: RwLock<Inner<K>>,
+    objects: RwLock<Objects>,
     subscribers: RwLock<Vec<Subscriber<K>>>,
     synced: watch::Sender<bool>,
 }
 
 impl<K> fmt::Debug for Cache<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cache")
-            .field("objects", &self.inner.read().objects.len())
-            .finish_non_exhaustive()
+        f.debug_struct("Cache").field("objects", &self.objects.read().len()).finish_non_exhaustive()
     }
 }
 
 // === impl Cache ===
 
-impl<K: Resource + 'static> Cache<K> {
+impl<K: Resource + Send + Sync + 'static> Cache<K> {
     /// An empty cache with these indexes.
     pub fn new(indexes: &[(&'static str, IndexFn<K>)]) -> Arc<Self> {
-        let indexes = indexes
-            .iter()
-            .map(|&(name, values_of)| Index { name, values_of, entries: BTreeMap::new() })
-            .collect();
+        let mut objects = Objects::default();
+        for &(name, values_of) in indexes {
+            let of =
+                move |object: &Object| object.downcast_ref().map(values_of).unwrap_or_default();
+            objects.index(name, Box::new(of));
+        }
         Arc::new(Self {
-            inner: RwLock::new(Inner { objects: BTreeMap::new(), indexes }),
+            objects: RwLock::new(objects),
             subscribers: RwLock::default(),
             synced: watch::Sender::new(false),
         })
@@ -133,52 +124,37 @@ impl<K: Resource + 'static> Cache<K> {
 
     /// The object at `key`.
     pub fn get(&self, key: &Key) -> Option<Arc<K>> {
-        self.inner.read().objects.get(key).cloned()
+        self.objects.read().get(key).map(typed)
     }
 
     /// All objects, ordered by key.
     pub fn all(&self) -> Vec<Arc<K>> {
-        self.inner.read().objects.values().cloned().collect()
+        all_typed(self.objects.read().all())
     }
 
     /// The objects of one namespace, ordered by name.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.inner
-            .read()
-            .objects
-            .range(Key::new(namespace, "")..)
-            .take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, object)| object.clone())
-            .collect()
+        all_typed(self.objects.read().in_namespace(namespace, usize::MAX))
     }
 
     /// Whether a namespace has any of them.
     pub fn has_any_in(&self, namespace: &str) -> bool {
-        let inner = self.inner.read();
-        let first = inner.objects.range(Key::new(namespace, "")..).next();
-        first.is_some_and(|(key, _)| key.namespace == namespace)
+        !self.objects.read().in_namespace(namespace, 1).is_empty()
     }
 
     /// The objects under `value` of the index `name`, ordered by key.
     pub fn indexed(&self, name: &str, value: &str) -> Vec<Arc<K>> {
-        let inner = self.inner.read();
-        let Some(index) = inner.indexes.iter().find(|index| index.name == name) else {
-            return Vec::new();
-        };
-        index.entries.get(value).map(|found| found.values().cloned().collect()).unwrap_or_default()
+        all_typed(self.objects.read().indexed(name, value))
     }
 
     /// Whether the index `name` has a value that starts with `prefix`.
     pub fn has_index_prefix(&self, name: &str, prefix: &str) -> bool {
-        let inner = self.inner.read();
-        let index = inner.indexes.iter().find(|index| index.name == name);
-        let first = index.and_then(|index| index.entries.range(prefix.to_owned()..).next());
-        first.is_some_and(|(value, _)| value.starts_with(prefix))
+        self.objects.read().has_index_prefix(name, prefix)
     }
 
     /// How many objects there are.
     pub fn len(&self) -> usize {
-        self.inner.read().objects.len()
+        self.objects.read().len()
     }
 
     /// Whether there is no object.
@@ -204,11 +180,13 @@ impl<K: Resource + 'static> Cache<K> {
     }
 
     /// Puts `object` in, in place of what was there.
-    pub fn upsert(&self, mut object: K) {
-        object.meta_mut().managed_fields = None;
-        let key = Key::of(&object);
-        let new = Arc::new(object);
-        let old = self.inner.write().insert(key, new.clone());
+    pub fn upsert(&self, object: K) {
+        self.put(shared(object));
+    }
+
+    fn put(&self, new: Arc<K>) {
+        let object: Object = new.clone();
+        let old = self.objects.write().insert(Key::of(&*new), &object).map(typed::<K>);
         match old {
             Some(old) if old.meta().resource_version == new.meta().resource_version => {}
             // The same name with another identity: the old object was deleted unseen.
@@ -222,7 +200,7 @@ impl<K: Resource + 'static> Cache<K> {
 
     /// Takes the object at `key` out.
     pub fn remove(&self, key: &Key) {
-        let old = self.inner.write().remove(key);
+        let old = self.objects.write().remove(key).map(typed);
         if let Some(old) = old {
             self.tell(&ObjectChange { old: Some(old), new: None });
         }
@@ -230,25 +208,18 @@ impl<K: Resource + 'static> Cache<K> {
 
     /// Makes the cache hold exactly `objects`, as after a fresh list.
     pub fn replace(&self, objects: Vec<K>) {
-        self.replace_except(objects, BTreeSet::new());
+        self.replace_except(objects.into_iter().map(shared).collect(), Vec::new());
     }
 
-    /// The same, but what is cached under the keys `listed` stays.
-    fn replace_except(&self, objects: Vec<K>, mut listed: BTreeSet<Key>) {
-        listed.extend(objects.iter().map(Key::of));
-        let gone: Vec<Key> = self
-            .inner
-            .read()
-            .objects
-            .keys()
-            .filter(|key| !listed.contains(*key))
-            .cloned()
-            .collect();
+    /// The same, but what is cached under the keys `kept` stays.
+    fn replace_except(&self, objects: Vec<Arc<K>>, kept: Vec<Key>) {
+        let listed = objects.iter().map(|object| Key::of(&**object)).collect();
+        let gone = self.objects.read().keys_except(listed, kept);
         for key in &gone {
             self.remove(key);
         }
         for object in objects {
-            self.upsert(object);
+            self.put(object);
         }
         self.synced.send_replace(true);
     }
@@ -263,41 +234,17 @@ impl<K: Resource + 'static> Cache<K> {
     }
 }
 
-impl<K> Inner<K> {
-    fn insert(&mut self, key: Key, object: Arc<K>) -> Option<Arc<K>> {
-        let old = self.objects.insert(key.clone(), object.clone());
-        for index in &mut self.indexes {
-            let before = old.as_ref().map(|old| (index.values_of)(old)).unwrap_or_default();
-            let after = (index.values_of)(&object);
-            index.leave(&key, before.iter().filter(|value| !after.contains(value)));
-            for value in after {
-                index.entries.entry(value).or_default().insert(key.clone(), object.clone());
-            }
-        }
-        old
-    }
-
-    fn remove(&mut self, key: &Key) -> Option<Arc<K>> {
-        let old = self.objects.remove(key)?;
-        for index in &mut self.indexes {
-            let values = (index.values_of)(&old);
-            index.leave(key, values.iter());
-        }
-        Some(old)
-    }
+fn shared<K: Resource>(mut object: K) -> Arc<K> {
+    object.meta_mut().managed_fields = None;
+    Arc::new(object)
 }
 
-impl<K> Index<K> {
-    fn leave<'a>(&mut self, key: &Key, values: impl Iterator<Item = &'a String>) {
-        for value in values {
-            if let Some(keys) = self.entries.get_mut(value) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.entries.remove(value);
-                }
-            }
-        }
-    }
+fn typed<K: Send + Sync + 'static>(object: Object) -> Arc<K> {
+    object.downcast().expect("a cache holds one kind")
+}
+
+fn all_typed<K: Send + Sync + 'static>(objects: Vec<Object>) -> Vec<Arc<K>> {
+    objects.into_iter().map(typed).collect()
 }
 
 /// Keeps `cache` up to date from `api` until `shutdown`.
@@ -311,40 +258,55 @@ pub fn spawn_watch<K>(
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
 {
-    tasks::spawn_until(name, shutdown, fill(name, events(name, api, config), cache))
+    let decode = |text: &str| serde_json::from_str(text).map(compact);
+    spawn_watch_with(name, api, config, cache, shutdown, decode)
+}
+
+/// The same with the caller's own way from an object's JSON to what is kept of it.
+pub fn spawn_watch_with<K: Resource + Send + Sync + 'static>(
+    name: &'static str,
+    api: Api<K>,
+    config: watcher::Config,
+    cache: Arc<Cache<K>>,
+    shutdown: Shutdown,
+    decode: impl Fn(&str) -> serde_json::Result<K> + Send + 'static,
+) -> tokio::task::JoinHandle<()> {
+    let events = events_with(name, api, config, move |text| decode(text).map(shared));
+    tasks::spawn_until(name, shutdown, fill(name, events, cache))
 }
 
 /// Feeds a watcher's events into `cache`. A whole relist is put in at once.
 pub async fn follow<K, S>(name: &'static str, events: S, cache: Arc<Cache<K>>)
 where
-    K: Resource + Clone + 'static,
+    K: Resource + Clone + Send + Sync + 'static,
     S: Stream<Item = Result<Event<K>, watcher::Error>>,
 {
-    fill(name, retrying(name, events.map_ok(|event| map(event, Ok))), cache).await;
+    let events = events.map_ok(|event| map(event, |object| Ok(shared(compact(object)))));
+    fill(name, retrying(name, events), cache).await;
 }
 
 /// Of an object that cannot be decoded, the last version that could stays in the cache.
-async fn fill<K: Resource + Clone + 'static>(
+async fn fill<K: Resource + Send + Sync + 'static>(
     name: &'static str,
-    events: impl Stream<Item = Event<Decoded<K>>>,
+    events: impl Stream<Item = Event<Decoded<Arc<K>>>>,
     cache: Arc<Cache<K>>,
 ) {
     pin_mut!(events);
-    let (mut listed, mut undecodable) = (Vec::new(), BTreeSet::new());
-    let key = |meta: ObjectMeta| {
+    let (mut listed, mut undecodable) = (Vec::new(), Vec::new());
+    let key = |meta: Box<ObjectMeta>| {
         Key::new(meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default())
     };
     let held = Held::by(name);
     while let Some(event) = events.next().await {
         match event {
             Event::Init => (listed, undecodable) = Default::default(),
-            Event::InitApply(Ok(object)) => listed.push(compact(object)),
-            Event::InitApply(Err(meta)) => drop(undecodable.insert(key(*meta))),
+            Event::InitApply(Ok(object)) => listed.push(object),
+            Event::InitApply(Err(meta)) => undecodable.push(key(meta)),
             Event::InitDone => cache.replace_except(take(&mut listed), take(&mut undecodable)),
-            Event::Apply(Ok(object)) => cache.upsert(compact(object)),
+            Event::Apply(Ok(object)) => cache.put(object),
             Event::Apply(Err(_)) => {}
-            Event::Delete(Ok(object)) => cache.remove(&Key::of(&object)),
-            Event::Delete(Err(meta)) => cache.remove(&key(*meta)),
+            Event::Delete(Ok(object)) => cache.remove(&Key::of(&*object)),
+            Event::Delete(Err(meta)) => cache.remove(&key(meta)),
         }
         held.set(cache.len());
     }

@@ -1,0 +1,240 @@
+//! What the scheduler keeps of a watched pod: its identity and what the plugins ask of it.
+//!
+//! The whole object is kept only while the pod waits for a node, or for extenders. Most changes are a
+//! placed pod's reports on itself; those are recognised by a hash of the spec's text and not decoded.
+
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, PodResourceClaimStatus};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::jiff::Timestamp;
+use kijabi_client::json::{member, members};
+use kijabi_client::{Cache, Key, pods};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::Config;
+use crate::config::{DEFAULT_NAME, Profile};
+use crate::pod::PodInfo;
+use crate::selector::Labels;
+
+/// One pod of the watch.
+#[derive(Debug)]
+pub(crate) struct WatchedPod {
+    /// Namespace, name, uid, version and generation.
+    pub(crate) metadata: ObjectMeta,
+    pub(crate) info: Arc<PodInfo>,
+    pub(crate) whole: Option<Arc<Pod>>,
+    /// Whether it asks for one of this scheduler's profiles.
+    pub(crate) is_ours: bool,
+    pub(crate) is_over: bool,
+    demands: Demands,
+}
+
+kijabi_client::stands_for_pods!(WatchedPod);
+
+/// Hashes of what decides where a pod fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Demands {
+    /// Of spec, labels and the names of generated claims.
+    asked: u64,
+    /// Of the requests that its node has in force, once that reports any.
+    actuated: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    namespace: Option<String>,
+    name: Option<String>,
+    uid: Option<String>,
+    resource_version: Option<String>,
+    generation: Option<i64>,
+    labels: Option<Labels>,
+    deletion_timestamp: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    phase: Option<String>,
+    start_time: Option<Time>,
+    container_statuses: Option<Vec<ContainerStatus>>,
+    resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
+}
+
+#[derive(Deserialize)]
+struct ContainerStatus {
+    resources: Option<Actuated>,
+}
+
+#[derive(Deserialize)]
+struct Actuated {
+    requests: Option<std::collections::BTreeMap<String, Quantity>>,
+}
+
+impl Demands {
+    fn of(spec: &str, labels: Option<&Labels>, status: &Status) -> Self {
+        let claims = status.resource_claim_statuses.iter().flatten();
+        let claims: Vec<_> = claims.map(|it| (&it.name, &it.resource_claim_name)).collect();
+        let containers = status.container_statuses.iter().flatten();
+        let actuated = containers.filter_map(|it| it.resources.as_ref()?.requests.as_ref());
+        let actuated: Vec<Vec<_>> =
+            actuated.map(|all| all.iter().map(|(name, it)| (name, &it.0)).collect()).collect();
+        Self {
+            asked: hash(&(spec, labels, claims)),
+            actuated: (!actuated.is_empty()).then(|| hash(&actuated)),
+        }
+    }
+
+    /// The first report of the requests in force is no change.
+    fn differ_from(self, old: Self) -> bool {
+        self.asked != old.asked || (old.actuated.is_some() && self.actuated != old.actuated)
+    }
+}
+
+fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl WatchedPod {
+    /// What is kept of a pod's JSON. `known` has what was kept of it before.
+    pub(crate) fn decode(
+        text: &str,
+        known: &Cache<Self>,
+        config: &Config,
+    ) -> serde_json::Result<Self> {
+        let parts = members(text)?;
+        let meta: Metadata = serde_json::from_str(member(&parts, "metadata"))?;
+        let status: Option<Status> = serde_json::from_str(member(&parts, "status"))?;
+        let status = status.unwrap_or_default();
+        let demands = Demands::of(member(&parts, "spec"), meta.labels.as_ref(), &status);
+        let is_over = pods::is_terminal(status.phase.as_deref());
+        let Metadata { namespace, name, uid, resource_version, generation, .. } = meta;
+        let metadata =
+            ObjectMeta { namespace, name, uid, resource_version, generation, ..Default::default() };
+        let key = Key::new(
+            metadata.namespace.as_deref().unwrap_or_default(),
+            metadata.name.as_deref().unwrap_or_default(),
+        );
+        let is_same = |old: &Arc<Self>| {
+            old.metadata.uid == metadata.uid
+                && old.whole.is_none()
+                && old.is_placed_as(demands, meta.deletion_timestamp.is_some(), is_over)
+        };
+        if let Some(old) = known.get(&key).filter(is_same) {
+            let mut info = old.info.clone();
+            let started = status.start_time.map_or(Timestamp::MAX, |at| at.0);
+            if info.started != started {
+                Arc::make_mut(&mut info).started = started;
+            }
+            return Ok(Self {
+                metadata,
+                info,
+                whole: None,
+                is_ours: old.is_ours,
+                is_over,
+                demands,
+            });
+        }
+        let pod = pods::decode(text)?;
+        let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
+        let profile = config.profiles.get(name.unwrap_or(DEFAULT_NAME)).cloned();
+        let is_ours = profile.is_some();
+        let info = PodInfo::compile_for(&pod, profile.unwrap_or_else(Profile::standard));
+        let is_needed = info.node_name.is_none() || !config.extenders.is_empty();
+        let whole = is_needed.then(|| Arc::new(without_managed_fields(pod)));
+        Ok(Self { metadata, info, whole, is_ours, is_over, demands })
+    }
+
+    fn is_placed_as(&self, demands: Demands, terminating: bool, is_over: bool) -> bool {
+        self.info.node_name.is_some()
+            && !demands.differ_from(self.demands)
+            && (self.info.terminating, self.is_over) == (terminating, is_over)
+    }
+
+    /// Whether the change since `old` may matter to where pods fit.
+    pub(crate) fn matters_since(&self, old: &Self) -> bool {
+        self.demands.differ_from(old.demands)
+    }
+
+    /// Whether a placed pod only reported on itself since `old`.
+    pub(crate) fn only_reports_since(&self, old: &Self) -> bool {
+        old.is_placed_as(self.demands, self.info.terminating, self.is_over)
+    }
+}
+
+fn without_managed_fields(mut pod: Pod) -> Pod {
+    pod.metadata.managed_fields = None;
+    pod
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(node: Option<&str>, status: Value) -> Value {
+        json!({
+            "metadata": {"namespace": "a", "name": "p", "uid": "1", "labels": {"app": "web"}},
+            "spec": {"nodeName": node, "containers": [{"name": "c"}]},
+            "status": status,
+        })
+    }
+
+    fn actuated(cpu: &str) -> Value {
+        json!({"containerStatuses": [{"resources": {"requests": {"cpu": cpu}}}]})
+    }
+
+    fn change(old: &Value, new: &Value) -> (Arc<WatchedPod>, WatchedPod) {
+        let (cache, config) = (Cache::new(&[]), Config::default());
+        cache.upsert(WatchedPod::decode(&old.to_string(), &cache, &config).unwrap());
+        (cache.all().remove(0), WatchedPod::decode(&new.to_string(), &cache, &config).unwrap())
+    }
+
+    #[test]
+    fn only_a_pod_that_waits_is_kept_whole() {
+        let (waiting, placed) = change(&pod(None, json!({})), &pod(Some("n"), json!({})));
+        assert!(waiting.whole.is_some() && placed.whole.is_none());
+        assert!(placed.matters_since(&waiting) && !placed.only_reports_since(&waiting));
+    }
+
+    #[test]
+    fn a_report_keeps_what_was_compiled_and_takes_the_start_time() {
+        let placed = pod(Some("n"), json!({}));
+        let (old, new) = change(&placed, &pod(Some("n"), actuated("1")));
+        assert!(new.only_reports_since(&old) && Arc::ptr_eq(&old.info, &new.info));
+        let (old, new) =
+            change(&placed, &pod(Some("n"), json!({"startTime": "1970-01-01T00:00:07Z"})));
+        assert!(new.only_reports_since(&old));
+        assert_eq!(new.info.started.as_second(), 7);
+    }
+
+    #[test]
+    fn a_resize_new_labels_a_deletion_and_an_end_are_no_reports() {
+        let before = pod(Some("n"), actuated("2"));
+        for (path, value, matters) in [
+            ("/status", actuated("1"), true),
+            ("/metadata/labels/app", json!("db"), true),
+            (
+                "/spec/containers/0",
+                json!({"name": "c", "resources": {"requests": {"cpu": "1"}}}),
+                true,
+            ),
+            ("/status/phase", json!("Failed"), false),
+            ("/metadata/deletionTimestamp", json!("2026-01-01T00:00:00Z"), false),
+        ] {
+            let mut after = before.clone();
+            (after["status"]["phase"], after["metadata"]["deletionTimestamp"]) = Default::default();
+            *after.pointer_mut(path).unwrap() = value;
+            let (old, new) = change(&before, &after);
+            assert!(!new.only_reports_since(&old) && !Arc::ptr_eq(&old.info, &new.info), "{path}");
+            assert_eq!(new.matters_since(&old), matters, "{path}");
+        }
+    }
+}
