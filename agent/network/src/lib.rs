@@ -29,6 +29,7 @@ pub mod proxy;
 pub mod routes;
 mod ruleset;
 pub mod services;
+pub mod simulated;
 
 pub use error::Error;
 pub use ipnet::Ipv4Net;

@@ -49,7 +49,7 @@ use crate::server;
 use crate::storage::{Client, Encryption, StoreError};
 use crate::tls::{ServerTls, TlsError};
 use crate::type_checks;
-use crate::usage::Usage;
+use crate::usage::{LocalNodes, SummaryOf, Usage};
 use crate::version::GIT_VERSION;
 
 /// Poll interval while caches fill.
@@ -99,6 +99,7 @@ pub struct ApiServer {
     pki: Arc<Pki>,
     encryption: Option<Arc<Encryption>>,
     loopback: Loopback,
+    local_nodes: LocalNodes,
     bootstrapped: Arc<AtomicBool>,
     shutdown: Shutdown,
     ended: Shutdown,
@@ -169,6 +170,7 @@ impl ApiServer {
             pki,
             encryption,
             loopback,
+            local_nodes: backend.local_nodes,
             bootstrapped,
             shutdown,
             ended,
@@ -197,6 +199,15 @@ impl ApiServer {
         self.bootstrapped.load(Ordering::Relaxed)
     }
 
+    /// Asks `summary_of` for the `/stats/summary` of nodes that run in this process. Only the first call
+    /// counts.
+    pub fn ask_in_process(
+        &self,
+        summary_of: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static,
+    ) {
+        self.local_nodes.get_or_init(|| SummaryOf(Box::new(summary_of)));
+    }
+
     /// Requests from inside the process.
     pub fn loopback(&self) -> &Loopback {
         &self.loopback
@@ -220,6 +231,7 @@ struct Backend {
     registry: Arc<Registry>,
     services: Services,
     nodes: Nodes,
+    local_nodes: LocalNodes,
     resources: Arc<dyn ResourceHandler>,
     authenticator: Authenticator,
     admission: Chain,
@@ -272,18 +284,21 @@ impl Backend {
         let bearers = Arc::new(bearers);
         let proxies = settings.request_headers.clone();
         let nodes = Nodes::new(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
+        let usage = Usage::new(registry.clone(), nodes.clone());
+        let local_nodes = usage.local_nodes();
         let resources = Arc::new(Handlers::with_identities(
             registry.clone(),
             admission.clone(),
             bearers.clone(),
             authorizer.clone(),
-            Usage::new(registry.clone(), nodes.clone()),
+            usage,
         ));
         Ok(Self {
             aggregation,
             registry,
             services,
             nodes,
+            local_nodes,
             resources,
             authenticator: Authenticator::new(bearers, proxies, anonymous),
             admission,

@@ -47,6 +47,10 @@ pub const CACHE_PROGRESS_PERIOD: Duration = Duration::from_millis(100);
 /// How often the store is asked for progress though nobody waits, so that an idle cache is never
 /// behind the store's compaction.
 pub const CACHE_IDLE_PROGRESS_PERIOD: Duration = Duration::from_secs(60);
+/// How long a cache that is filled on demand stays so without a read or a watch.
+pub const CACHE_UNUSED_MAX: Duration = Duration::from_secs(300);
+/// How often its objects are counted in the store while it is not filled.
+pub const CACHE_COUNT_PERIOD: Duration = Duration::from_secs(60);
 /// Events one watch sends before it lets others run.
 pub const WATCH_BATCH_EVENTS_MAX: usize = 128;
 /// How often a watch that asked for bookmarks gets one.
@@ -135,6 +139,8 @@ pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
 /// Bytes of objects after which it writes at once.
 pub const HISTORY_BATCH_BYTES: usize = 256 << 10;
+/// How long the writes of a burst may stay in memory alone.
+pub const HISTORY_SETTLE_PERIOD: Duration = Duration::from_secs(3);
 /// How often it drops old changes and notes how far it is, in milliseconds.
 pub const HISTORY_UPKEEP_MS: u64 = 60_000;
 /// How long it waits after a failure.

@@ -186,7 +186,8 @@ where
     let heard = Heard::new();
     let service = service_fn(|request| {
         heard.mark();
-        let answered = answer(request);
+        // Boxed, so that its room is free while a watch's response goes on.
+        let answered = Box::pin(answer(request));
         async move { Ok::<_, Infallible>(answered.await) }
     });
     let builder = protocol();

@@ -10,6 +10,9 @@ use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, 
 use crate::stored::{Extent, FORMAT, Head, Record, Usage};
 use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, keys};
 
+/// What a write batch takes for an entry beside its key and value, and some to spare.
+const ENTRY_BYTES: usize = 16;
+
 /// A new state of an object, or its removal.
 #[derive(Clone, Debug, Default)]
 pub struct Change<'a> {
@@ -189,7 +192,11 @@ impl Batch<'_> {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        let mut batch = rocksdb::WriteBatch::default();
+        let room = |(key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
+            key.len() + value.as_ref().map_or(0, Vec::len) + ENTRY_BYTES
+        };
+        let mut batch =
+            rocksdb::WriteBatch::with_capacity_bytes(self.pending.iter().map(room).sum());
         for (key, value) in std::mem::take(&mut self.pending) {
             match value {
                 Some(value) => batch.put(key, value),
@@ -206,7 +213,7 @@ impl Batch<'_> {
         if let Some(extent) = &self.extent {
             batch.put(keys::EXTENT, extent.encode_to_vec());
         }
-        self.history.db.write(batch)?;
+        self.history.write(batch)?;
         let mut totals = self.history.totals.write();
         for (namespace, usage) in std::mem::take(&mut self.namespaces) {
             let before = if usage == Usage::default() {

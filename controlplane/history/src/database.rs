@@ -1,17 +1,19 @@
 //! The open database, and what is known of it without reading it.
 //!
 //! Its log is written without a sync: what a power cut takes is the end of the history together with the
-//! revision that says how far it reaches, and is recorded again from the store.
+//! revision that says how far it reaches, and is recorded again from the store. A crash takes the
+//! end of a burst in the same way, because its writes skip the log.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options};
 
-use crate::limits::{BLOCK_CACHE_BYTES, WRITE_BUFFER_BYTES};
+use crate::limits::{BLOCK_CACHE_BYTES, UNLOGGED_BATCH_BYTES, WRITE_BUFFER_BYTES};
 use crate::stored::{Extent, FORMAT, Usage};
 use crate::{Content, Error, Gap, keys};
 
@@ -59,6 +61,8 @@ pub struct History {
     pub(crate) content: Box<dyn Content>,
     pub(crate) totals: RwLock<Totals>,
     pub(crate) writer: Mutex<()>,
+    /// Whether the memory table has writes that are not in the log.
+    has_unlogged: AtomicBool,
 }
 
 impl std::fmt::Debug for History {
@@ -78,7 +82,32 @@ impl History {
         let db = DB::open(&options(), directory.join(DATABASE))?;
         let totals = RwLock::new(Totals::read(&db)?);
         let directory = directory.to_owned();
-        Ok(Self { db, directory, settings, content, totals, writer: Mutex::new(()) })
+        let (writer, has_unlogged) = Default::default();
+        Ok(Self { db, directory, settings, content, totals, writer, has_unlogged })
+    }
+
+    /// Whether [`History::settle`] has something to do.
+    pub fn is_unsettled(&self) -> bool {
+        self.has_unlogged.load(Ordering::Relaxed)
+    }
+
+    /// Writes the end of a burst to the files, where it outlasts this process and others can read it.
+    pub fn settle(&self) -> Result<(), Error> {
+        let _writer = self.writer.lock();
+        if self.is_unsettled() {
+            self.db.flush()?;
+            self.has_unlogged.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// After a write that skipped the log all others do, or a crash could keep them and lose it.
+    pub(crate) fn write(&self, batch: rocksdb::WriteBatch) -> Result<(), Error> {
+        let is_unlogged = self.is_unsettled() || batch.size_in_bytes() >= UNLOGGED_BATCH_BYTES;
+        self.has_unlogged.store(is_unlogged, Ordering::Relaxed);
+        let mut options = rocksdb::WriteOptions::default();
+        options.disable_wal(is_unlogged);
+        Ok(self.db.write_opt(batch, &options)?)
     }
 
     /// How far it reaches at the time `now`; `None` until it has been filled.
@@ -104,7 +133,7 @@ impl History {
         if cursor.valid() {
             let mut batch = rocksdb::WriteBatch::default();
             batch.delete_range(&b"\0"[..], &b"\xff"[..]);
-            self.db.write(batch)?;
+            self.write(batch)?;
             self.db.compact_range(None::<&[u8]>, None::<&[u8]>);
         }
         Ok(cursor.status()?)

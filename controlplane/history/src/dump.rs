@@ -40,12 +40,12 @@ impl History {
         let extent = read(&path, &mut |key, value| {
             batch.put(key, value);
             if batch.size_in_bytes() > IMPORT_BATCH_BYTES {
-                self.db.write(std::mem::take(&mut batch))?;
+                self.write(std::mem::take(&mut batch))?;
             }
             Ok(())
         })?;
         batch.put(keys::EXTENT, extent);
-        self.db.write(batch)?;
+        self.write(batch)?;
         self.db.flush()?;
         *self.totals.write() = Totals::read(&self.db)?;
         Ok(std::fs::remove_file(path)?)

@@ -234,3 +234,28 @@ fn a_newer_format_is_refused() {
     let opened = History::open(directory.path(), ROOMY, Box::new(Flipping));
     assert!(matches!(opened, Err(Error::TooNew(2))));
 }
+
+#[test]
+fn a_crash_in_a_burst_takes_its_end_whole_and_nothing_once_it_has_settled() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), ROOMY);
+    // The files as a crash would leave them: how far they reach, and how many objects they have.
+    let after_a_crash = || {
+        let copy = tempfile::tempdir().unwrap();
+        std::fs::create_dir(copy.path().join("db")).unwrap();
+        for file in std::fs::read_dir(directory.path().join("db")).unwrap().flatten() {
+            // An old log may be deleted meanwhile.
+            let _ = std::fs::copy(file.path(), copy.path().join("db").join(file.file_name()));
+        }
+        let left = open(copy.path(), ROOMY);
+        (left.summary(0).unwrap().revision, at(&left, "maps", 9).len())
+    };
+    put(&history, &id("maps", "a", "small"), 1, Some("x"));
+    put(&history, &id("maps", "a", "large"), 2, Some(&"x".repeat(limits::UNLOGGED_BATCH_BYTES)));
+    put(&history, &id("maps", "a", "later"), 3, Some("x"));
+    assert_eq!(after_a_crash(), (1, 1));
+    history.settle().unwrap();
+    assert_eq!(after_a_crash(), (3, 3));
+    put(&history, &id("maps", "a", "last"), 4, Some("x"));
+    assert_eq!(after_a_crash(), (4, 4));
+}

@@ -401,6 +401,9 @@ pub(crate) struct Agent {
     /// NoSchedule taints of simulated nodes, as key=value, separated by commas.
     #[arg(long, value_delimiter = ',')]
     pub(crate) hollow_taints: Vec<String>,
+    /// Give each simulated node the watches of a real node's service proxy, DNS, routes and network policies.
+    #[arg(long, requires = "hollow")]
+    pub(crate) hollow_watches: bool,
 }
 
 /// A duration in Go's notation. Forms such as `2min` stay valid, because a release accepted them.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kijabi_apiserver::ApiServer;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::{OnError, supervise};
 use kijabi_common::tasks::Shutdown;
@@ -68,6 +69,14 @@ impl Roles {
             let ended: anyhow::Result<()> = supervise(name, on_error, &stop, start).await;
             ended.with_context(|| format!("{name} stopped"))
         });
+    }
+
+    /// Runs simulated nodes, whose usage the API server of this process may ask for.
+    pub(crate) fn start_hollow_nodes(&mut self, client: kube::Client, count: u32, api: &ApiServer) {
+        let config = kijabi_agent::hollow::Config::new(client, count);
+        let summaries = config.summaries.clone();
+        api.ask_in_process(move |node| summaries.of(node));
+        self.start("hollow-nodes", config, kijabi_agent::hollow::run);
     }
 
     /// The result of the first role that ends.

@@ -75,7 +75,7 @@ async fn with_store(
     let started = async {
         let admin = api.pki().admin_kubeconfig()?;
         write_private(&data.join(ADMIN_KUBECONFIG), admin.as_bytes())?;
-        start_clients(args, data, node_name, api.pki(), &clients, &mut roles).await
+        start_clients(args, data, node_name, &api, &clients, &mut roles).await
     };
     let ended = match started.await {
         Err(error) => Err(error),
@@ -163,10 +163,11 @@ async fn start_clients(
     args: &cli::Up,
     data: &Path,
     node_name: &str,
-    pki: &Pki,
+    api: &ApiServer,
     shutdown: &Shutdown,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
+    let pki = api.pki();
     let address = args.api.advertise_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let control_plane = ControlPlaneClients {
         data,
@@ -183,8 +184,7 @@ async fn start_clients(
     control_plane.start(roles).await?;
     let admin = component::client(&pki.admin_kubeconfig()?).await?;
     if args.hollow > 0 {
-        let config = kijabi_agent::hollow::Config::new(admin, args.hollow);
-        roles.start("hollow-nodes", config, kijabi_agent::hollow::run);
+        roles.start_hollow_nodes(admin, args.hollow, api);
     } else {
         let config = agent_config(args, data, node_name, pki).await?;
         super::chores::follow_certificates(data, shutdown);

@@ -8,7 +8,7 @@ mod saved;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::try_join;
+use futures::future::try_join3;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::clock;
@@ -50,21 +50,23 @@ pub(crate) async fn run(
     let client = component::client(kubeconfig).await?;
     let mut roles = Roles::new(OnError::Return, shutdown.child());
     let running = async {
-        // The connection is made while the server bootstraps.
-        wait_for(&client, "/version", |_| true).await?;
-        // Each request for `/readyz` asks the store, and would slow the start down.
-        let deadline = clock::now() + START_MAX;
-        while !server.is_bootstrapped() && clock::now() < deadline {
-            tokio::time::sleep(POLL).await;
-        }
-        wait_for(&client, "/readyz", |_| true).await?;
         if controllers == Controllers::All {
-            let hollow = kijabi_agent::hollow::Config::new(client.clone(), nodes);
-            roles.start("hollow-nodes", hollow, kijabi_agent::hollow::run);
+            // The nodes register while the server bootstraps.
+            wait_for(&client, "/api/v1/namespaces/kube-node-lease", |_| true).await?;
+            roles.start_hollow_nodes(client.clone(), nodes, server);
+            let all = try_join3(
+                wait_for_server(server, &client),
+                default_account(&client),
+                wait_for_nodes(&client, nodes),
+            );
             tokio::select! {
-                both = try_join(default_account(&client), wait_for_nodes(&client, nodes)) => both.map(drop)?,
+                all = all => all.map(drop)?,
                 ended = roles.first_end() => return ended,
             }
+        } else {
+            // The connection is made while the server bootstraps.
+            wait_for(&client, "/version", |_| true).await?;
+            wait_for_server(server, &client).await?;
         }
         ready.trigger();
         start_controllers(controllers, client.clone(), server.pki(), &mut roles);
@@ -78,8 +80,18 @@ pub(crate) async fn run(
     ended
 }
 
+async fn wait_for_server(server: &ApiServer, client: &kube::Client) -> anyhow::Result<()> {
+    // Each request for `/readyz` asks the store, and would slow the start down.
+    let deadline = clock::now() + START_MAX;
+    while !server.is_bootstrapped() && clock::now() < deadline {
+        tokio::time::sleep(POLL).await;
+    }
+    wait_for(client, "/readyz", |_| true).await
+}
+
 /// Creates the account that pods in `default` need, which would otherwise wait for its controller.
 async fn default_account(client: &kube::Client) -> anyhow::Result<()> {
+    wait_for(client, "/api/v1/namespaces/default", |_| true).await?;
     let mut account = ServiceAccount::default();
     account.metadata.name = Some("default".into());
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");

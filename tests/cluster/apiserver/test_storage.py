@@ -104,3 +104,32 @@ def test_a_store_that_history_has_filled_takes_writes_again(servers):
             api.configmaps.patch("churn", {"data": {"a": f"{number:500000}"}})
     eventually(lambda: api.secrets.create(named("afterwards")))
     assert next(watch)[0] == "ADDED"
+
+
+def test_events_are_served_from_the_store_until_somebody_watches_them(servers):
+    api = servers.apiserver()
+    events = api.resource("events", "v1")
+
+    def create(name):
+        return events.create(named(name, involvedObject={"namespace": "default", "name": name}))
+
+    def window():
+        lines = api.request("GET", "/metrics").text.splitlines()
+        return [it.split()[-1] for it in lines if "window" in it and 'resource="events"' in it]
+
+    first = create("a")["metadata"]["resourceVersion"]
+    create("b")
+    for version in ({}, {"resourceVersion": "0"}, {"resourceVersion": first}):
+        assert events.names(**version) == ["a", "b"]
+        assert events.names(fieldSelector="involvedObject.name=b", **version) == ["b"]
+        assert api.request("GET", events.path("a"), params=version).json()["metadata"]["name"] == "a"
+    for path in (events.path(), events.path("a")):
+        assert api.request("GET", path, params={"resourceVersion": "999999"}, check=False).status_code == 504
+    assert window() == ["0"]
+
+    changes = events.watch(resourceVersion=first)
+    events.patch("a", {"count": 2}, "strategic")
+    told = [(kind, it["metadata"]["name"]) for kind, it in (next(changes), next(changes))]
+    assert told == [("ADDED", "b"), ("MODIFIED", "a")]
+    assert window() == ["3"]
+    assert events.names(fieldSelector="involvedObject.name=a") == ["a"]

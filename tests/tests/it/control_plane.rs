@@ -123,3 +123,16 @@ fn nothing_is_held_of_namespaces_and_pods_that_are_gone() {
         if left { Err(format!("{now:?} instead of {before:?}")) } else { Ok(()) }
     });
 }
+
+#[test]
+fn simulated_nodes_in_the_process_of_the_api_server_say_what_their_pods_would_use() {
+    let cluster = Cluster::start(&Options { hollow_nodes: 1, ..Options::default() });
+    let kubectl = cluster.kubectl("1.36");
+    let requests = r#"{"spec":{"containers":[{"name":"c","image":"i","resources":{"requests":{"cpu":"1","memory":"64Mi"}}}]}}"#;
+    kubectl.until(30, &format!("run half --image=i --overrides={requests}"), |_| true);
+    kubectl.ok("run said --image=i --annotations=hollow.kijabi.io/cpu=250m");
+    kubectl.ok("wait pod --all --for=condition=Ready");
+    let words = |out: &str| out.split_whitespace().collect::<Vec<_>>().join(" ");
+    kubectl.until(60, "top pods --no-headers", |out| words(out) == "half 500m 32Mi said 250m 16Mi");
+    assert!(words(&kubectl.ok("top nodes --no-headers")).starts_with("hollow-0 750m "));
+}

@@ -47,6 +47,8 @@ use self::zone::{Found, Zone};
 use crate::limits::{DNS_CONNECTIONS_MAX, DNS_WAITING_MAX};
 use crate::services::Directory;
 
+/// Selects the ConfigMap with the settings, in `kube-system`.
+pub(crate) const SETTINGS: &str = "metadata.name=kube-dns";
 /// The container of the pods in `kube-system` that show this server.
 pub const POD_CONTAINER: &str = "coredns";
 /// Their image, which is never pulled.

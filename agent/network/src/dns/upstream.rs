@@ -63,7 +63,7 @@ impl Upstream {
             self.configure(&change.new.as_ref().and_then(|it| it.data.clone()).unwrap_or_default());
         });
         let api = kube::Api::namespaced(client, "kube-system");
-        let config = watcher::Config::default().fields("metadata.name=kube-dns");
+        let config = watcher::Config::default().fields(super::SETTINGS);
         spawn_watch("dns-settings", api, config, cache, shutdown);
     }
 

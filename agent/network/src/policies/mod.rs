@@ -48,6 +48,9 @@ use crate::proxy::kernel::filter_bridges;
 use crate::ruleset::Written;
 use crate::{Error, Monitor, Names};
 
+/// The pods that rules can name. Each node watches them all, so their first changes are left out.
+pub(crate) const PODS_WITH_ADDRESS: &str =
+    "status.podIP!=,status.phase!=Succeeded,status.phase!=Failed";
 /// Least time between two transactions: what changes meanwhile goes into the next one.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Thinking takes at most one part in so many of the time, however large the cluster is.
@@ -246,8 +249,9 @@ impl Isolation {
     async fn follow_pods(self: &Arc<Self>, client: &kube::Client, shutdown: &Shutdown) {
         let (config, this) = (watcher::Config::default, self.clone());
         self.pods.subscribe(move |_| this.wake.notify_one());
-        let api = kube::Api::all(client.clone());
-        spawn_watch("agent-all-pods", api, config(), self.pods.clone(), shutdown.clone());
+        let (api, with_address) =
+            (kube::Api::all(client.clone()), config().fields(PODS_WITH_ADDRESS));
+        spawn_watch("agent-all-pods", api, with_address, self.pods.clone(), shutdown.clone());
         let this = self.clone();
         self.namespaces.subscribe(move |change| {
             let labels = |it: &Option<Arc<Namespace>>| Some(it.as_ref()?.metadata.labels.clone());

@@ -1,6 +1,7 @@
 //! What the heartbeat and the pod workers both need to know about the machine: its settings,
 //! its allocatable resources, its devices and what its runtime supports.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +10,8 @@ use k8s_openapi::api::core::v1::{
     NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kijabi_common::clock::Instant;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::machine::{Machine, Pressure};
@@ -41,6 +44,8 @@ pub struct Host {
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.
     pub(crate) pods_exceed_memory: AtomicBool,
+    /// The Node's labels as the heartbeat last read them, and when.
+    pub(crate) labels: Mutex<Option<(Instant, BTreeMap<String, String>)>>,
     /// Asks the heartbeat to report the node status now.
     pub(crate) status_changed: Arc<Notify>,
 }

@@ -142,6 +142,8 @@ impl Heartbeat {
             }
             other => other?,
         };
+        let labels = node.metadata.labels.unwrap_or_default();
+        *self.host.labels.lock() = Some((kijabi_common::clock::now(), labels));
         let current = node.status.unwrap_or_default();
         let before = current.conditions.clone().unwrap_or_default();
         let now = time::now();

@@ -16,7 +16,7 @@ use super::worker::Update;
 use super::{Shared, status};
 use crate::api::ApiError;
 use crate::events::EventType;
-use crate::limits::OBJECT_SYNC_MAX;
+use crate::limits::{NODE_STATUS_EVERY, OBJECT_SYNC_MAX};
 use crate::pod_state::{has_ended, is_static};
 
 /// Longest wait before a rejection that the API did not take is sent again.
@@ -44,6 +44,9 @@ pub(super) async fn check_placement(shared: &Shared, mut updates: watch::Receive
     let is_new = !is_static(&pod) && pod.status.as_ref().is_none_or(|it| it.start_time.is_none());
     let chooses = |spec: &&PodSpec| spec.node_selector.is_some() || required(spec).is_some();
     let Some(spec) = pod.spec.as_ref().filter(chooses).filter(|_| is_new) else { return };
+    if is_confirmed(shared, &pod, spec) {
+        return;
+    }
     let check = async {
         let name = &shared.node.name;
         let labels = tokio::time::timeout(OBJECT_SYNC_MAX, shared.source.node_labels(name)).await;
@@ -61,6 +64,15 @@ pub(super) async fn check_placement(shared: &Shared, mut updates: watch::Receive
         _ = over => {}
         () = check => {}
     }
+}
+
+/// Whether a scheduler chose this node, and the labels that the heartbeat has just read agree.
+fn is_confirmed(shared: &Shared, pod: &Pod, spec: &PodSpec) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "PodScheduled" && it.status == "True")
+        && shared.host.labels.lock().as_ref().is_some_and(|(read, labels)| {
+            read.elapsed() < NODE_STATUS_EVERY * 2 && is_meant_for(spec, &shared.node.name, labels)
+        })
 }
 
 fn required(spec: &PodSpec) -> Option<&Required> {

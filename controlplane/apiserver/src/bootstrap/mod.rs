@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kijabi_common::tasks::Shutdown;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::peers::Peers;
 use self::servers::Servers;
@@ -133,10 +133,14 @@ impl Bootstrap {
         peers: &mut Peers,
         servers: Option<&mut Servers>,
     ) -> Result<(), NotYet> {
+        // Before the first wait for the store, which may still be opening its files.
+        let wanted =
+            (!progress.has_policy).then(|| policy::wanted(self.defaults != ClusterDefaults::Never));
         let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name))).await;
         namespaces.into_iter().collect::<Result<(), _>>()?;
         let service = service::ensure(&self.client, self.service_address, self.port);
-        let (policy, service) = tokio::join!(self.ensure_policy(progress), service);
+        let (policy, service) = tokio::join!(self.ensure_policy(wanted), service);
+        progress.has_policy = policy.is_ok();
         policy.and(service)?;
         // These writes pass admission at every start. A dead webhook must not keep the server unready,
         // or the webhook's own pod could never come back.
@@ -163,14 +167,11 @@ impl Bootstrap {
         self.client.ensure("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await
     }
 
-    async fn ensure_policy(&self, progress: &mut Progress) -> Result<(), Refused> {
-        if !progress.has_policy {
-            let policy = policy::reconcile(&self.client, self.defaults != ClusterDefaults::Never);
-            let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
-            policy.and(priorities)?;
-            progress.has_policy = true;
-        }
-        Ok(())
+    async fn ensure_policy(&self, wanted: Option<Vec<Value>>) -> Result<(), Refused> {
+        let Some(wanted) = wanted else { return Ok(()) };
+        let policy = policy::reconcile(&self.client, wanted);
+        let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
+        policy.and(priorities)
     }
 
     async fn advertise(&self, servers: Option<&mut Servers>) -> Result<(), NotYet> {

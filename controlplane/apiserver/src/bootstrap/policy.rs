@@ -5,7 +5,10 @@
 
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kijabi_common::tasks;
 use serde_json::Value;
+use tokio::task::JoinError;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::authz::defaults::{self, AUTOUPDATE, GROUP};
 use crate::authz::rule::{Rule, missing};
@@ -20,20 +23,31 @@ enum ReconcileStep {
     Recreate,
 }
 
-/// Brings all objects in line; those that Kubernetes does not have only `with_extras`.
-pub(super) async fn reconcile(client: &Loopback, with_extras: bool) -> Result<(), Refused> {
+/// The objects of the policy; those that Kubernetes does not have only `with_extras`.
+pub(super) fn wanted(with_extras: bool) -> Vec<Value> {
+    let mut objects = defaults::objects();
+    objects.retain(|object| with_extras || !defaults::is_extra(object));
+    objects
+}
+
+/// Brings the objects in line.
+pub(super) async fn reconcile(client: &Loopback, wanted: Vec<Value>) -> Result<(), Refused> {
     let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
         .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
     let present = try_join_all(paths.iter().map(|path| client.list(path))).await?;
-    let objects = defaults::objects();
-    let wanted = objects.iter().filter(|object| with_extras || !defaults::is_extra(object));
-    let writes = wanted.filter_map(|wanted| {
-        let there = present.iter().flatten().find(|one| is_at(one, wanted));
-        step(there, wanted).map(|step| carry_out(client, wanted, step))
+    let steps = wanted.into_iter().filter_map(|wanted| {
+        let there = present.iter().flatten().find(|one| is_at(one, &wanted));
+        Some((step(there, &wanted)?, wanted))
     });
-    let writes: Vec<_> = writes.collect();
-    // All at once: the store syncs its disk once for what comes together.
-    stream::iter(writes).buffer_unordered(BOOTSTRAP_WRITES).try_collect().await
+    // All at once, each a task: they use all cores, and the store syncs once for what comes together.
+    let writes = stream::iter(steps.collect::<Vec<_>>()).map(|(step, wanted)| {
+        let client = client.clone();
+        let write = async move { carry_out(&client, &wanted, step).await };
+        AbortOnDropHandle::new(tasks::detach("bootstrap-write", write))
+    });
+    let panicked = |error: JoinError| Err(Refused { code: 500, message: error.to_string() });
+    let written = writes.buffer_unordered(BOOTSTRAP_WRITES).map(|it| it.unwrap_or_else(panicked));
+    written.try_collect().await
 }
 
 fn is_at(one: &Value, other: &Value) -> bool {

@@ -94,6 +94,19 @@ impl Entry {
         }
     }
 
+    /// An object that is only on its way to the store and the response.
+    pub(super) fn unselectable(place: &str, object: &Value) -> Self {
+        Self {
+            place: place.into(),
+            revision: Revision(0),
+            labels: Arc::default(),
+            fields: Arc::default(),
+            encoded: EncodedObject::new(object, Revision(0)),
+            message: OnceLock::new(),
+            parsed: OnceLock::new(),
+        }
+    }
+
     /// What is kept of a record of the store.
     pub fn read(kind: &Kind, place: &str, record: &Record) -> Result<Self, StoreError> {
         let object = decode(&record.key, &record.value, record.revision)?;

@@ -45,11 +45,12 @@ impl WatchCache {
         // An outage is logged once, not for each try.
         let mut failed_at = None;
         loop {
+            self.rest().await;
             let before = self.revision();
             let outcome = if filled { self.follow().await } else { self.fill().await };
             match outcome {
                 Ok(()) => {
-                    filled = true;
+                    filled = !filled;
                     retries.reset();
                     continue;
                 }
@@ -151,10 +152,10 @@ impl WatchCache {
         interest::wake(&asleep);
     }
 
-    /// Takes in changes until the watch fails; never returns `Ok`.
+    /// Takes in changes until the watch fails, or until the cache may rest again.
     async fn follow(&self) -> Result<(), StoreError> {
         let mut feed = Feed::open(&self.client, &self.range, self.revision()).await?;
-        loop {
+        while !self.retire(clock::now()) {
             tokio::select! {
                 item = feed.next() => self.take(item?),
                 // Whether the store can be asked may be found out only while we wait here: a guard
@@ -166,6 +167,7 @@ impl WatchCache {
                 }
             }
         }
+        Ok(())
     }
 
     /// At once when the first reader starts to wait, then again every period while one waits.

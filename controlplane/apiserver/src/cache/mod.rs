@@ -5,6 +5,7 @@
 //! revision on there is something for it and walks the shared window from there, so a slow one costs
 //! nothing and is ended when the window has moved past what it was told of.
 
+mod demand;
 mod entry;
 mod feed;
 mod frames;
@@ -35,6 +36,7 @@ pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
 use crate::limits::CACHE_FRESH_WAIT;
 use crate::status::ApiError;
 use crate::storage::{Client, KeyRange, Revision, StoreError};
+use demand::Demand;
 use interest::Interest;
 use pending::PendingWrites;
 use state::State;
@@ -76,6 +78,11 @@ pub struct WatchCache {
     is_closed: AtomicBool,
     /// Whether its first run need not fill it. One after a panic must, or it would meet the cause again.
     is_begun: AtomicBool,
+    /// Set if it is filled on demand.
+    demand: OnceLock<Demand>,
+    watchers: AtomicUsize,
+    /// The number of objects while it rests.
+    counted: AtomicUsize,
 }
 
 /// A whole snapshot of the selected objects.
@@ -109,6 +116,9 @@ impl WatchCache {
             view: OnceLock::new(),
             is_closed: AtomicBool::new(false),
             is_begun: AtomicBool::new(false),
+            demand: OnceLock::new(),
+            watchers: AtomicUsize::new(0),
+            counted: AtomicUsize::new(0),
         }))
     }
 
@@ -153,7 +163,11 @@ impl WatchCache {
 
     /// Encodes an object, in its storage version, that the caller is about to write.
     pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
-        self.pending.add(Entry::new(&self.kind, &place(namespace, name), Revision(0), object))
+        let place = place(namespace, name);
+        if self.is_resting() {
+            return PendingWrite::new(Entry::unselectable(&place, object));
+        }
+        self.pending.add(Entry::new(&self.kind, &place, Revision(0), object))
     }
 
     /// The selected objects as the cache has them; an error if one of them cannot be read.
@@ -163,7 +177,11 @@ impl WatchCache {
 
     /// Number of objects.
     pub fn len(&self) -> usize {
-        self.state.read().len()
+        if self.is_resting() {
+            self.counted.load(Ordering::Relaxed)
+        } else {
+            self.state.read().len()
+        }
     }
 
     /// Number of changes that it can still tell.
@@ -209,6 +227,7 @@ impl WatchCache {
     /// The same, by other means where the store cannot be asked for progress. Removals may then
     /// come a little later.
     pub async fn wait_latest(&self) -> Result<(), ApiError> {
+        self.want();
         if self.wait_consistent().await? {
             return Ok(());
         }
@@ -218,6 +237,7 @@ impl WatchCache {
 
     /// Waits until the cache is complete up to `at_least`.
     pub async fn wait_fresh(&self, at_least: Revision) -> Result<(), ApiError> {
+        self.want();
         let reached = |p: &Progress| p.generation > 0 && p.revision >= at_least;
         let mut progress = self.progress.subscribe();
         if reached(&progress.borrow()) {

@@ -22,6 +22,10 @@ pub struct PendingWrite {
 }
 
 impl PendingWrite {
+    pub(super) fn new(draft: Entry) -> Arc<Self> {
+        Arc::new(Self { draft, written: OnceLock::new() })
+    }
+
     /// The bytes to store.
     pub fn stored(&self) -> Vec<u8> {
         self.draft.encoded.stored().concat()
@@ -49,7 +53,7 @@ pub(super) struct PendingWrites(Mutex<VecDeque<Arc<PendingWrite>>>);
 
 impl PendingWrites {
     pub(super) fn add(&self, draft: Entry) -> Arc<PendingWrite> {
-        let write = Arc::new(PendingWrite { draft, written: OnceLock::new() });
+        let write = PendingWrite::new(draft);
         if write.draft.encoded.bytes().len() <= PENDING_WRITE_BYTES_MAX {
             let mut writes = self.0.lock();
             if writes.len() == PENDING_WRITES_MAX {

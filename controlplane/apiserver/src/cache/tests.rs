@@ -139,3 +139,33 @@ async fn a_watch_of_what_is_no_longer_served_ends() {
     }
     shutdown.trigger();
 }
+
+#[tokio::test]
+async fn a_cache_on_demand_rests_until_it_is_watched_and_again_when_nobody_uses_it() {
+    let etcd = Etcd::start().await;
+    let (client, shutdown) = (etcd.client(), Shutdown::new());
+    let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
+    let cache = WatchCache::new(config_maps, client.clone(), Arc::default()).unwrap();
+    cache.fill_on_demand();
+    write(&client, "a").await;
+    let (stop, later) =
+        (shutdown.child(), kijabi_common::clock::now() + Duration::from_secs(3_600));
+    let first = tasks::spawn("cache", cache.clone().run(stop.clone()));
+    assert!(cache.is_resting() && !cache.serves_reads());
+
+    until_fresh(&cache, Revision(0)).await;
+    let watcher = cache.watch(Start::Now, Selection::default()).unwrap();
+    assert!(cache.serves_reads() && !cache.retire(later));
+    drop(watcher);
+    assert!(!cache.retire(later), "it was watched a moment ago");
+    stop.trigger();
+    first.await.unwrap();
+    assert!(cache.retire(later + Duration::from_secs(3_600)));
+    assert!(!cache.serves_reads() && cache.get("g", "a").unwrap().is_none());
+    assert_eq!(cache.len(), 1, "for the metrics");
+
+    tasks::spawn("cache", cache.clone().run(shutdown.clone()));
+    until_fresh(&cache, write(&client, "b").await).await;
+    assert_eq!(cache.snapshot(&Selection::default()).unwrap().entries.len(), 2);
+    shutdown.trigger();
+}

@@ -109,6 +109,7 @@ impl Watcher {
         }
         let place = cache.interest.lock().add(&selection, &alarm);
         drop(state);
+        cache.watchers.fetch_add(1, Ordering::Relaxed);
         Ok(Self { cache, selection, initial, cursor, behind, generation, alarm, place })
     }
 
@@ -192,5 +193,6 @@ impl Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.cache.interest.lock().remove(&self.place);
+        self.cache.watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }

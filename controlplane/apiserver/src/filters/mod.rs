@@ -96,9 +96,12 @@ impl Filters {
                     warnings: warnings.clone(),
                     upgrade: parts.extensions.remove(),
                 };
-                let admitted = self.admit(peer, request, &mut trail);
-                let guarded = panics::catch_async("request", admitted).await;
-                (guarded.unwrap_or_else(|panic| panicked(&panic, &info, &mut trail)), info)
+                let admitted = self.check(peer, &info, request, &mut trail);
+                let response = match panics::catch_async("request", admitted).await {
+                    Ok(answer) => answer.unwrap_or_else(|error| exchange::error(&error)),
+                    Err(panic) => panicked(&panic, &info, &mut trail),
+                };
+                (response, info)
             }
             Err(error) => {
                 let refused = ApiError::bad_request(error.to_string());
@@ -132,41 +135,34 @@ impl Filters {
         response
     }
 
-    async fn admit(&self, peer: &PeerIdentity, request: ApiRequest, trail: &mut Trail) -> Response {
-        match self.check(peer, request, trail).await {
-            Ok(response) => response,
-            Err(error) => exchange::error(&error),
-        }
-    }
-
     async fn check(
         &self,
         peer: &PeerIdentity,
+        info: &RequestInfo,
         mut request: ApiRequest,
         trail: &mut Trail,
     ) -> Result<Response, ApiError> {
         request.user = self.who(peer, &mut request, trail).await?;
-        let info = request.info.clone();
         if info.is_long_running() && info.verb != "watch" {
-            return self.answer(request).await;
+            return self.answer(info, request).await;
         }
-        let admitted = match request.warnings.wait(self.flow.enter(&info, &request.user)).await {
+        let admitted = match request.warnings.wait(self.flow.enter(info, &request.user)).await {
             Ok(admitted) => admitted,
             Err(refusal) => {
-                self.in_flight.count_dropped(&info, &self.metrics);
+                self.in_flight.count_dropped(info, &self.metrics);
                 return Ok(refusal);
             }
         };
-        let _counted = self.in_flight.enter(&info, &self.metrics);
+        let _counted = self.in_flight.enter(info, &self.metrics);
         // A watch gives its seats back when its answer begins.
-        let answer = self.answer(request).await;
+        let answer = self.answer(info, request).await;
         let mut answer = answer.unwrap_or_else(|error| exchange::error(&error));
         admitted.mark(&mut answer);
         Ok(answer)
     }
 
     /// Answers a request that has its turn, if its user may make it.
-    async fn answer(&self, request: ApiRequest) -> Result<Response, ApiError> {
+    async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
         // The history decides by the rights on each object.
         let allowed = if HistoryRoutes::answers(&request.info) && !request.user.is_anonymous() {
             Ok(())
@@ -180,15 +176,14 @@ impl Filters {
             request.warnings.annotate("authorization.k8s.io/reason", reason.unwrap_or_default());
         }
         allowed?;
-        let info = request.info.clone();
         if info.is_long_running() {
             return Ok(self.router.route(request).await);
         }
-        let limit = asked_timeout(&info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
+        let limit = asked_timeout(info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
         match tokio::time::timeout(limit, self.router.route(request)).await {
             Ok(response) => Ok(response),
             Err(_) => {
-                self.metrics.timed_out(&info, self.router.serves(&info));
+                self.metrics.timed_out(info, self.router.serves(info));
                 Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
             }
         }

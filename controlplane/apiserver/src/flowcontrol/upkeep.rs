@@ -25,6 +25,8 @@ use crate::storage::Revision;
 const PERIOD: Duration = Duration::from_secs(60);
 /// The wait after something failed, and between two looks in any case.
 const RETRY: Duration = Duration::from_millis(500);
+/// The conditions of new objects wait so long, which leaves the processor to a server's start.
+const CONDITIONS_AFTER: Duration = Duration::from_millis(200);
 /// The field managers of the default objects and of the Dangling condition.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
@@ -59,6 +61,7 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     loop {
         if looked.is_none_or(|at| clock::now().duration_since(at) >= PERIOD) {
             ensure(client).await.map_err(ApiError::internal)?;
+            tokio::time::sleep(CONDITIONS_AFTER).await;
             looked = Some(clock::now());
         }
         tell(&schemas, &levels, client).await?;

@@ -80,10 +80,10 @@ impl Handlers {
         }
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         // Kinds derive fields from the name, so each name starts from the unprepared object.
-        let unprepared = generates.then(|| object.to_string());
+        let unprepared = generates.then(|| serde_json::to_vec(&object).unwrap_or_default());
         let mut first = Some(object);
         for tries_left in (0..GENERATE_NAME_TRIES).rev() {
-            let again = || serde_json::from_str(unprepared.as_ref()?).ok();
+            let again = || serde_json::from_slice(unprepared.as_ref()?).ok();
             let Some(mut object) = first.take().or_else(again) else { break };
             if generates {
                 let name = generated_name(meta(&object, "generateName"));

@@ -84,8 +84,8 @@ impl Handlers {
             None => options.limit > 0,
         };
         match options.resource_version {
-            Some(Revision(0)) => cache.wait_fresh(Revision(0)).await?,
-            Some(version) if exact => return store.exact(version).await,
+            Some(version) if exact && version > Revision(0) => return store.exact(version).await,
+            version if !cache.serves_reads() => return store.not_older_than(version).await,
             Some(version) => cache.wait_fresh(version).await?,
             None => {
                 if !cache.wait_consistent().await? {
@@ -161,6 +161,14 @@ struct StoreList<'a> {
 impl StoreList<'_> {
     async fn current(&self) -> Result<Page, ApiError> {
         self.read("", None).await.map_err(ApiError::from)
+    }
+
+    async fn not_older_than(&self, version: Option<Revision>) -> Result<Page, ApiError> {
+        let page = self.current().await?;
+        match version.filter(|version| *version > page.meta.revision) {
+            Some(asked) => Err(ApiError::resource_version_too_large(asked.0, page.meta.revision.0)),
+            None => Ok(page),
+        }
     }
 
     async fn exact(&self, version: Revision) -> Result<Page, ApiError> {

@@ -130,35 +130,46 @@ impl Handlers {
         if let Some(at) = call.info.at.filter(|_| call.info.is_read_only()) {
             return Box::pin(self.past(call, at)).await;
         }
+        self.verb(&call, body).await
+    }
+
+    /// Each is boxed: a request would otherwise allocate and copy room for the largest of them.
+    fn verb<'a>(
+        &'a self,
+        call: &'a Call,
+        body: RequestBody,
+    ) -> BoxFuture<'a, Result<Response, ApiError>> {
         match (call.info.subresource.as_str(), call.info.verb) {
-            ("", _) if components::is_asked(&call) => self.component_statuses(&call).await,
-            ("", "get") if usage::is_measured(&call) => Box::pin(self.get_usage(&call)).await,
-            ("", "list") if usage::is_measured(&call) => Box::pin(self.list_usage(&call)).await,
-            ("", "get") => self.get(&call).await,
-            ("", "list") => self.list(&call).await,
-            ("", "watch") => self.watch(&call).await,
-            ("", "create") if call.kind.kind == "Binding" => self.create_binding(&call, body).await,
-            ("", "create") if review::is_review(&call) => self.create_review(&call, body).await,
-            ("", "create") => self.create(&call, body).await,
+            ("", _) if components::is_asked(call) => Box::pin(self.component_statuses(call)),
+            ("", "get") if usage::is_measured(call) => Box::pin(self.get_usage(call)),
+            ("", "list") if usage::is_measured(call) => Box::pin(self.list_usage(call)),
+            ("", "get") => Box::pin(self.get(call)),
+            ("", "list") => Box::pin(self.list(call)),
+            ("", "watch") => Box::pin(self.watch(call)),
+            ("", "create") if call.kind.kind == "Binding" => {
+                Box::pin(self.create_binding(call, body))
+            }
+            ("", "create") if review::is_review(call) => Box::pin(self.create_review(call, body)),
+            ("", "create") => Box::pin(self.create(call, body)),
             (
                 "" | "status" | "approval" | "ephemeralcontainers" | "resize" | "finalize",
                 "update",
-            ) => self.put(&call, body).await,
+            ) => Box::pin(self.put(call, body)),
             ("" | "status" | "approval" | "ephemeralcontainers" | "resize", "patch") => {
-                self.patch(&call, body).await
+                Box::pin(self.patch(call, body))
             }
-            ("", "delete") => self.delete(&call, body).await,
-            ("", "deletecollection") => self.delete_collection(&call, body).await,
+            ("", "delete") => Box::pin(self.delete(call, body)),
+            ("", "deletecollection") => Box::pin(self.delete_collection(call, body)),
             ("status" | "approval" | "ephemeralcontainers" | "resize", "get") => {
-                self.get(&call).await
+                Box::pin(self.get(call))
             }
-            ("scale", "get") => self.get_scale(&call).await,
-            ("scale", "update") => self.put_scale(&call, body).await,
-            ("scale", "patch") => self.patch_scale(&call, body).await,
-            ("binding", "create") => self.create_binding(&call, body).await,
-            ("token", "create") => self.create_token(&call, body).await,
-            ("eviction", "create") => self.create_eviction(&call, body).await,
-            _ => Err(ApiError::unknown_resource()),
+            ("scale", "get") => Box::pin(self.get_scale(call)),
+            ("scale", "update") => Box::pin(self.put_scale(call, body)),
+            ("scale", "patch") => Box::pin(self.patch_scale(call, body)),
+            ("binding", "create") => Box::pin(self.create_binding(call, body)),
+            ("token", "create") => Box::pin(self.create_token(call, body)),
+            ("eviction", "create") => Box::pin(self.create_eviction(call, body)),
+            _ => Box::pin(async { Err(ApiError::unknown_resource()) }),
         }
     }
 
@@ -174,23 +185,28 @@ impl Handlers {
         let verbatim = |entry: &Entry| {
             call.output.is_verbatim(&call.kind).then(|| call.output.verbatim(StatusCode::OK, entry))
         };
-        let stored = if version.is_empty() {
+        let version =
+            (!version.is_empty()).then(|| options::resource_version(version)).transpose()?;
+        let stored = if let Some(version) = version.filter(|_| cache.serves_reads()) {
+            cache.wait_fresh(version).await?;
+            let entry = cache.get(&call.namespace, &call.name)?.ok_or_else(|| call.not_found())?;
+            if let Some(response) = verbatim(&entry) {
+                return Ok(response);
+            }
+            entry.object()
+        } else {
             let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
-            let record =
-                self.registry().client().get(&key).await?.0.ok_or_else(|| call.not_found())?;
+            let (record, current) = self.registry().client().get(&key).await?;
+            if let Some(asked) = version.filter(|version| *version > current) {
+                return Err(ApiError::resource_version_too_large(asked.0, current.0));
+            }
+            let record = record.ok_or_else(|| call.not_found())?;
             let cached = cache.get(&call.namespace, &call.name).ok().flatten();
             let current = cached.filter(|entry| entry.revision == record.revision);
             if let Some(response) = current.as_deref().and_then(verbatim) {
                 return Ok(response);
             }
             record.object()?
-        } else {
-            cache.wait_fresh(options::resource_version(version)?).await?;
-            let entry = cache.get(&call.namespace, &call.name)?.ok_or_else(|| call.not_found())?;
-            if let Some(response) = verbatim(&entry) {
-                return Ok(response);
-            }
-            entry.object()
         };
         let object = self.registry().shown(&call.kind, stored).await?;
         call.output.object(StatusCode::OK, &call.kind, &object)

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 
 use futures::StreamExt as _;
-use kijabi_common::clock;
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_history::{Author, Batch, Change, History, ObjectId, Position, Settings};
 use prometheus::{IntGauge, register_int_gauge};
@@ -15,7 +15,7 @@ use super::content::{AsStored, id_of, kept};
 use super::{Peers, Progress, Recording, relist};
 use crate::limits::{
     EVENT_TTL_SECONDS, HISTORY_BATCH_BYTES, HISTORY_CLOCK_SKEW_MS, HISTORY_FREE_BYTES_MIN,
-    HISTORY_LINGER, HISTORY_RETRY_PERIOD, HISTORY_UPKEEP_MS,
+    HISTORY_LINGER, HISTORY_RETRY_PERIOD, HISTORY_SETTLE_PERIOD, HISTORY_UPKEEP_MS,
 };
 use crate::storage::{AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError};
 
@@ -149,10 +149,10 @@ impl Recorder {
         // As a stream, so that a wait that is given up loses nothing.
         let next = |mut feed: Feed| async { Some((feed.next().await, feed)) };
         let mut feed = pin!(futures::stream::unfold(feed, next));
-        let mut upkeep_due = 0;
+        let (mut upkeep_due, mut settle_at) = (0, None);
         loop {
             let mut all = FeedItem::default();
-            let (mut bytes, mut item) = (0, feed.next().await);
+            let (mut bytes, mut item) = (0, settling(history, &mut settle_at, feed.next()).await?);
             let deadline = clock::now() + HISTORY_LINGER;
             while let Some(FeedItem { mut changes, revision }) = item.transpose()? {
                 changes.retain(|change| {
@@ -195,6 +195,27 @@ impl Recorder {
             }
         });
     }
+}
+
+/// Waits for `next`, and meanwhile settles the history when that is `due`.
+async fn settling<T>(
+    history: &Arc<History>,
+    due: &mut Option<Instant>,
+    next: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let mut next = pin!(next);
+    if history.is_unsettled() {
+        let at = *due.get_or_insert_with(|| clock::now() + HISTORY_SETTLE_PERIOD);
+        if at > clock::now()
+            && let Ok(item) = tokio::time::timeout_at(at, &mut next).await
+        {
+            return Ok(item);
+        }
+        *due = None;
+        let history = history.clone();
+        tasks::blocking(move || history.settle()).await??;
+    }
+    Ok(next.await)
 }
 
 fn write(

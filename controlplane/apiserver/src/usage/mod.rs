@@ -4,11 +4,10 @@
 //! wants to know. Must not know: the form of answers. A node that does not answer keeps its last figures
 //! for a minute.
 
-mod hollow;
 mod reading;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -35,38 +34,44 @@ const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
 /// What nodes have said, by name, and when.
 type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
 
+/// Gives the summary of a node that runs in this process, and has no address to be asked at.
+#[allow(clippy::type_complexity, reason = "this is its name")]
+pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>);
+
+pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
+
 /// The figures of the cluster.
 #[derive(Debug)]
 pub struct Usage {
     registry: Arc<Registry>,
     nodes: Nodes,
+    local: LocalNodes,
     last: tokio::sync::Mutex<Option<(Instant, Arc<Readings>)>>,
+}
+
+impl std::fmt::Debug for SummaryOf {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SummaryOf")
+    }
 }
 
 impl Usage {
     /// Figures of the nodes in a registry.
     pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
-        Self { registry, nodes, last: tokio::sync::Mutex::default() }
+        Self { registry, nodes, local: Arc::default(), last: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn local_nodes(&self) -> LocalNodes {
+        self.local.clone()
     }
 
     /// What these nodes use, as NodeMetrics. Those without figures are left out.
     pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
-        let pods = self.pods_by_node()?;
-        let figures = |node: &Value| {
-            let name = node["metadata"]["name"].as_str().unwrap_or_default();
-            if hollow::is_hollow(node) {
-                let pods = pods.get(name).into_iter().flatten();
-                let parts =
-                    pods.flat_map(|pod| containers(pod).map(|it| hollow::container(pod, it)));
-                return Some(made_up(now, parts.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))));
-            }
-            readings.get(name)?.1.node
-        };
         let items = self.objects("nodes", selection)?;
         let items = items.iter().filter_map(|node| {
-            let figures = figures(node)?;
+            let figures = readings.get(node["metadata"]["name"].as_str()?)?.1.node?;
             let mut item = item("NodeMetrics", node, &figures, now);
             item["usage"] = usage(&figures);
             Some(item)
@@ -78,12 +83,6 @@ impl Usage {
     pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
-        let nodes = self.objects("nodes", &Selection::default())?;
-        let hollow: std::collections::BTreeSet<&str> = nodes
-            .iter()
-            .filter(|node| hollow::is_hollow(node))
-            .filter_map(|node| node["metadata"]["name"].as_str())
-            .collect();
         let items = self.objects("pods", selection)?;
         let items = items.iter().filter(|pod| pod["status"]["phase"] == "Running");
         let items = items.filter_map(|pod| {
@@ -91,14 +90,7 @@ impl Usage {
             let uid = pod["metadata"]["uid"].as_str()?;
             let known = readings.get(node).and_then(|(_, reading)| reading.pods.get(uid));
             let parts: Option<Vec<(&Value, Figures)>> = containers(pod)
-                .map(|it| {
-                    let figures = if hollow.contains(node) {
-                        made_up(now, hollow::container(pod, it))
-                    } else {
-                        *known?.get(it["name"].as_str()?)?
-                    };
-                    Some((&it["name"], figures))
-                })
+                .map(|it| Some((&it["name"], *known?.get(it["name"].as_str()?)?)))
                 .collect();
             let parts = parts.filter(|parts| !parts.is_empty())?;
             let (_, first) = parts.first()?;
@@ -117,20 +109,6 @@ impl Usage {
         Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
     }
 
-    /// The running pods of simulated nodes.
-    fn pods_by_node(&self) -> Result<BTreeMap<String, Vec<Value>>, ApiError> {
-        let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-        let has_hollow =
-            self.objects("nodes", &Selection::default())?.iter().any(hollow::is_hollow);
-        let pods =
-            if has_hollow { self.objects("pods", &Selection::default())? } else { Vec::new() };
-        for pod in pods.into_iter().filter(|pod| pod["status"]["phase"] == "Running") {
-            let node = pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
-            all.entry(node).or_default().push(pod);
-        }
-        Ok(all)
-    }
-
     /// What the nodes say, asked anew if it is too long ago. Who comes meanwhile waits for the same.
     async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
         let mut last = self.last.lock().await;
@@ -139,7 +117,6 @@ impl Usage {
         }
         let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
         let nodes = self.objects("nodes", &Selection::default())?;
-        let nodes = nodes.into_iter().filter(|node| !hollow::is_hollow(node));
         let asked = futures::stream::iter(nodes).map(|node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             let before = before.get(&name).cloned();
@@ -166,6 +143,12 @@ impl Usage {
         node: &Value,
         before: Option<&Reading>,
     ) -> Result<Reading, String> {
+        if let Some(summary) = self.local.get().and_then(|summary_of| summary_of.0(name)) {
+            return Reading::parse(&summary, None).map_err(|error| error.to_string());
+        }
+        if node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap_or(0) == 0 {
+            return Err("it names no port".into());
+        }
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         let mut ready = conditions.filter(|it| it["type"] == "Ready");
         if ready.any(|it| it["status"] == "Unknown") {
@@ -191,10 +174,6 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let beside = spec["initContainers"].as_array().into_iter().flatten();
     let beside = beside.filter(|it| it["restartPolicy"] == "Always");
     spec["containers"].as_array().into_iter().flatten().chain(beside)
-}
-
-fn made_up(now: jiff::Timestamp, (nano_cores, memory_bytes): (u64, u64)) -> Figures {
-    Figures::of(now, FRESH, nano_cores, memory_bytes)
 }
 
 /// What all items have, with the labels of what was measured.

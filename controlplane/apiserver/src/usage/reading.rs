@@ -100,13 +100,6 @@ impl Reading {
     }
 }
 
-impl Figures {
-    /// Figures that no node has measured.
-    pub(super) fn of(at: Timestamp, window: Duration, nano_cores: u64, memory_bytes: u64) -> Self {
-        Self { at, window, nano_cores, memory_bytes, cpu_nanos: 0 }
-    }
-}
-
 impl Usage {
     /// The figures, if they are whole.
     fn figures(&self, before: Option<&Figures>) -> Option<Figures> {

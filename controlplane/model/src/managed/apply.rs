@@ -158,6 +158,7 @@ impl Request<'_> {
         let old_time = entries.iter().find(|one| one.manager == manager).and_then(|one| one.time);
         entries.retain(|one| one.manager != manager);
         entries.push(Entry {
+            unread: None,
             manager: manager.clone(),
             api_version: self.write.api_version.into(),
             time: old_time,

@@ -30,10 +30,34 @@ pub(super) struct Entry {
     pub(super) api_version: String,
     pub(super) time: Option<Timestamp>,
     pub(super) set: Set,
+    /// The stored `fieldsV1`, in place of `set`: most writes leave most entries as they are.
+    pub(super) unread: Option<Value>,
 }
 
 /// Reads the entries; `Err` if one of them is not what the server writes.
 pub(super) fn read(value: &Value) -> Result<Vec<Entry>, String> {
+    read_with(value, |_, fields| (Set::from_json(fields), None))
+}
+
+/// Whether stored entries need not be read: none is empty, and a write cannot make them too many.
+pub(super) fn may_stay_unread(value: &Value) -> bool {
+    let has_fields = |one: &Value| one["fieldsV1"].as_object().is_some_and(|it| !it.is_empty());
+    value
+        .as_array()
+        .is_some_and(|all| all.len() < UPDATE_MANAGERS_MAX && all.iter().all(has_fields))
+}
+
+/// Like [`read`], but the sets stay as they are stored.
+pub(super) fn unread(mut value: Value) -> Result<Vec<Entry>, String> {
+    let items = value.as_array_mut().into_iter().flatten();
+    let mut sets: Vec<Value> = items.map(|one| one["fieldsV1"].take()).collect();
+    read_with(&value, |at, _| (Set::default(), Some(sets[at].take())))
+}
+
+fn read_with(
+    value: &Value,
+    mut fields: impl FnMut(usize, &Value) -> (Set, Option<Value>),
+) -> Result<Vec<Entry>, String> {
     let items = value.as_array().into_iter().flatten().enumerate();
     let mut entries: Vec<Entry> = Vec::new();
     for (at, one) in items {
@@ -61,11 +85,13 @@ pub(super) fn read(value: &Value) -> Result<Vec<Entry>, String> {
             subresource: text("subresource").into(),
         };
         entries.retain(|known| known.manager != manager);
+        let (set, unread) = fields(at, &one["fieldsV1"]);
         entries.push(Entry {
             manager,
             api_version,
             time: special::parse_time(text("time"), Precision::Seconds).ok(),
-            set: one.get("fieldsV1").map(Set::from_json).unwrap_or_default(),
+            set,
+            unread,
         });
     }
     Ok(entries)
@@ -89,20 +115,20 @@ pub(super) fn write(mut entries: Vec<Entry>) -> Value {
         let manager = one.manager.clone();
         (!manager.applied, seconds, manager.name, one.api_version.clone(), manager.subresource)
     });
-    let items: Vec<Value> = entries.iter().map(entry).collect();
+    let items: Vec<Value> = entries.into_iter().map(entry).collect();
     if items.is_empty() { Value::Null } else { items.into() }
 }
 
-fn entry(one: &Entry) -> Value {
+fn entry(one: Entry) -> Value {
     let mut out = Map::new();
-    out.insert("manager".into(), one.manager.name.clone().into());
+    out.insert("manager".into(), one.manager.name.into());
     out.insert("operation".into(), if one.manager.applied { "Apply" } else { "Update" }.into());
-    out.insert("apiVersion".into(), one.api_version.clone().into());
+    out.insert("apiVersion".into(), one.api_version.into());
     if let Some(time) = one.time {
         out.insert("time".into(), special::time_value(time, Precision::Seconds));
     }
     out.insert("fieldsType".into(), "FieldsV1".into());
-    out.insert("fieldsV1".into(), one.set.to_json());
+    out.insert("fieldsV1".into(), one.unread.unwrap_or_else(|| one.set.to_json()));
     if !one.manager.subresource.is_empty() {
         out.insert("subresource".into(), json!(one.manager.subresource));
     }

@@ -100,9 +100,16 @@ pub fn manager_of_agent(agent: &str) -> String {
 /// Records an update (or creation) in `object.metadata.managedFields`. `live` is the object before,
 /// for a creation the empty object of the kind in normal form.
 pub fn track_update(rules: Rules<'_>, live: &Value, object: &mut Value, write: &Write<'_>) {
-    let mut entries = live_or_new(live, object, !write.subresource.is_empty());
-    objectmeta::set(object, "managedFields", Value::Null);
     let is_new = live["metadata"]["uid"].as_str().unwrap_or_default().is_empty();
+    let stored = &live["metadata"]["managedFields"];
+    let is_as_stored =
+        entries::may_stay_unread(stored) && object["metadata"]["managedFields"] == *stored;
+    let mut entries = if is_as_stored {
+        entries::unread(object["metadata"]["managedFields"].take()).unwrap_or_default()
+    } else {
+        live_or_new(live, object, !write.subresource.is_empty())
+    };
+    objectmeta::set(object, "managedFields", Value::Null);
     if !entries.is_empty() || is_new {
         record(rules, live, object, &mut entries, write);
     }
@@ -137,14 +144,20 @@ fn record(
     // The managed fields themselves are among what was removed: nobody owns them.
     let mut set = changes.added;
     set.extend(changes.modified);
+    let manager = write.manager(false);
     for entry in entries.iter_mut() {
+        let is_touched = |fields: &mut Value| {
+            entry.manager == manager || set.meets(fields) || changes.removed.meets(fields)
+        };
+        if let Some(fields) = entry.unread.take_if(is_touched) {
+            entry.set = Set::from_json(&fields);
+        }
         entry.set.subtract(&set);
         entry.set.subtract(&changes.removed);
     }
-    entries.retain(|one| !one.set.is_empty());
+    entries.retain(|one| one.unread.is_some() || !one.set.is_empty());
     set.subtract(&STRIPPED);
     if !set.is_empty() {
-        let manager = write.manager(false);
         match entries.iter_mut().find(|one| one.manager == manager) {
             Some(known) => {
                 known.set.extend(set);
@@ -155,6 +168,7 @@ fn record(
                 api_version: write.api_version.into(),
                 time: Some(write.time),
                 set,
+                unread: None,
             }),
         }
     }

@@ -51,6 +51,15 @@ impl Set {
         }
     }
 
+    /// Whether one of its paths is among those of a `fieldsV1` form.
+    pub(super) fn meets(&self, fields: &Value) -> bool {
+        self.entries.iter().any(|(step, mine)| {
+            fields
+                .get(step)
+                .is_some_and(|below| (mine.member && is_member(below)) || mine.below.meets(below))
+        })
+    }
+
     /// Whether the set holds the single step.
     pub(super) fn has_step(&self, step: &str) -> bool {
         self.entries.get(step).is_some_and(|one| one.member)
@@ -189,12 +198,16 @@ impl Set {
             if !["f:", "k:", "v:", "i:"].iter().any(|kind| step.starts_with(kind)) {
                 continue;
             }
-            let fields = below.as_object();
-            let member = fields.is_none_or(|one| one.is_empty() || one.contains_key("."));
-            out.entries.insert(step.clone(), Entry { member, below: Set::from_json(below) });
+            let entry = Entry { member: is_member(below), below: Set::from_json(below) };
+            out.entries.insert(step.clone(), entry);
         }
         out
     }
+}
+
+/// Whether a step with this below it is itself in the set.
+fn is_member(below: &Value) -> bool {
+    below.as_object().is_none_or(|one| one.is_empty() || one.contains_key("."))
 }
 
 /// A path as error texts show it: `.spec.containers[name="c"].image`.

@@ -18,6 +18,7 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     if args.hollow > 0 {
         let mut config = hollow::Config::new(client, args.hollow);
         config.prefix = args.hollow_prefix;
+        config.watches_network = args.hollow_watches;
         config.labels = labels(&args.node_labels).context("--node-labels")?;
         for (key, value) in labels(&args.hollow_taints).context("--hollow-taints")? {
             let effect = "NoSchedule".to_owned();

@@ -5,27 +5,26 @@
 //! of a custom resource): it holds the stored form, and the others are made of it when they are asked
 //! for. Caches of custom resources come and go with their definitions.
 
+mod objects;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
 use kijabi_meta::catalogue::{self, Catalogue, KINDS};
 use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::RwLock;
-use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::cache::{Selection, View, WatchCache};
+use crate::cache::{View, WatchCache};
 use crate::convert::Conversions;
 use crate::history::{HistoryConfig, Recording};
 use crate::limits::{EAGER_CACHES_MAX, EVENT_TTL_SECONDS};
-use crate::objects::{ObjectAt, Objects, SERVICE_NAME, Swapped};
 use crate::status::ApiError;
-use crate::storage::{Cas, Client, Key, LeasePool, Revision, StoreError, encode};
+use crate::storage::{Client, Key, LeasePool, Revision, StoreError};
 
 /// The API server's name in logs and in the metrics of roles.
 const ROLE: &str = "kube-apiserver";
@@ -110,12 +109,15 @@ impl Registry {
         let caches: Vec<_> = caches.collect();
         owner.spawn_until("store-version", &self.shutdown, move || {
             let (probe, caches) = (probe_progress(client.clone(), asks.clone()), caches.clone());
-            let client = client.clone();
+            let (client, asks) = (client.clone(), asks.clone());
             async move {
                 // How a cache is filled depends on it.
                 let ((), is_new) = tokio::join!(probe, crate::storage::is_new(&client));
                 for (cache, stop) in caches {
-                    if is_new {
+                    // Only with progress can it begin in the past, where a watch after a list does.
+                    if cache.kind().storage_prefix == "events" && asks.load(Ordering::Relaxed) {
+                        cache.fill_on_demand();
+                    } else if is_new {
                         cache.begin_empty();
                     }
                     feed(owner, cache, &stop);
@@ -138,7 +140,9 @@ impl Registry {
         let caches = self.caches.read();
         // A custom resource that cannot be listed is the trouble of those who use it.
         let own = caches.iter().filter(|(_, running)| running.identity.is_none());
-        own.filter(|(_, running)| !running.cache.is_ready()).map(|(prefix, _)| *prefix).collect()
+        own.filter(|(_, running)| !is_available(&running.cache))
+            .map(|(prefix, _)| *prefix)
+            .collect()
     }
 
     /// The kinds that are served now.
@@ -255,13 +259,13 @@ impl Registry {
         }
     }
 
-    /// All caches that have been filled.
+    /// All caches that have been filled, or need not be.
     pub fn caches(&self) -> Vec<Arc<WatchCache>> {
         let caches = self.caches.read();
         caches
             .values()
             .map(|running| &running.cache)
-            .filter(|cache| cache.is_ready())
+            .filter(|cache| is_available(cache))
             .cloned()
             .collect()
     }
@@ -294,7 +298,7 @@ impl Registry {
     async fn cache_named(&self, group: &str, plural: &str) -> Result<Arc<WatchCache>, ApiError> {
         let kind = self.any_kind(group, plural)?;
         let cache = self.cache(&kind)?;
-        if kind.custom.is_some() {
+        if kind.custom.is_some() || !cache.serves_reads() {
             cache.wait_fresh(Revision(0)).await?;
         }
         Ok(cache)
@@ -314,6 +318,10 @@ impl Running {
             self.start.call_once(|| feed(owner, self.cache.clone(), &self.stop));
         }
     }
+}
+
+fn is_available(cache: &WatchCache) -> bool {
+    cache.is_resting() || cache.is_ready()
 }
 
 /// After a panic the cache is filled again, and its watchers start over.
@@ -357,137 +365,6 @@ fn progress_is_reliable(version: &str) -> bool {
         (3, 4, patch) => patch >= 31,
         (3, 5, patch) => patch >= 13,
         _ => true,
-    }
-}
-
-// === impl Objects ===
-
-impl Objects for Registry {
-    fn kinds(&self) -> Arc<Catalogue> {
-        self.catalogue()
-    }
-
-    fn convert<'a>(
-        &'a self,
-        from: &'a Kind,
-        to: &'a Kind,
-        object: Value,
-    ) -> BoxFuture<'a, Result<Value, ApiError>> {
-        Box::pin(self.convert_object(from, to, object))
-    }
-
-    fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let entry = self.cache_named(at.group, at.plural).await?.get(at.namespace, at.name)?;
-            // Admission reads these for nearly every write.
-            let is_hot = matches!(at.plural, "namespaces" | "serviceaccounts");
-            Ok(entry.map(|entry| if is_hot { entry.shared() } else { Arc::new(entry.object()) }))
-        })
-    }
-
-    fn get_live<'a>(
-        &'a self,
-        at: ObjectAt<'a>,
-    ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let kind = self.any_kind(at.group, at.plural)?;
-            let key = Self::key(&kind, at.namespace, at.name)?;
-            let (record, _) = self.client.get(&key).await?;
-            Ok(record.map(|record| record.object()).transpose()?.map(Arc::new))
-        })
-    }
-
-    fn list<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let snapshot = self.cache_named(group, plural).await?.snapshot(&Selection::default())?;
-            Ok(snapshot.entries.iter().map(|entry| Arc::new(entry.object())).collect())
-        })
-    }
-
-    fn list_live<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            self.catch_up(group, plural).await?;
-            self.list(group, plural).await
-        })
-    }
-
-    fn catch_up<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(async move { self.cache(&*self.any_kind(group, plural)?)?.wait_latest().await })
-    }
-
-    fn list_in<'a>(
-        &'a self,
-        group: &'a str,
-        plural: &'a str,
-        namespace: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let kind = Self::kind_named(group, plural)?;
-            let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
-            Ok(snapshot.entries.iter().map(|entry| Arc::new(entry.object())).collect())
-        })
-    }
-
-    fn swap<'a>(
-        &'a self,
-        at: ObjectAt<'a>,
-        object: &'a Value,
-    ) -> BoxFuture<'a, Result<Swapped, ApiError>> {
-        Box::pin(async move {
-            let kind = Self::kind_named(at.group, at.plural)?;
-            let key = Self::key(kind, at.namespace, at.name)?;
-            let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-            let expected = Revision(version.parse().map_err(ApiError::internal)?);
-            let lease = self.lease(kind).await?;
-            Ok(match self.client.replace(&key, expected, encode(object), lease).await? {
-                Cas::Done(revision) => {
-                    let mut object = object.clone();
-                    object["metadata"]["resourceVersion"] = revision.to_string().into();
-                    Swapped::Done(object)
-                }
-                Cas::Changed(record) => {
-                    Swapped::Changed(record.map(|record| record.object()).transpose()?)
-                }
-            })
-        })
-    }
-
-    fn slices_of<'a>(
-        &'a self,
-        namespace: &'a str,
-        service: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let kind = Self::kind_named("discovery.k8s.io", "endpointslices")?;
-            let snapshot = self.cache(kind)?.snapshot(&Selection::all_in(namespace))?;
-            let all = snapshot.entries.iter();
-            let own = all.filter(|slice| slice.label(SERVICE_NAME) == Some(service));
-            Ok(own.map(|slice| Arc::new(slice.object())).collect())
-        })
-    }
-
-    fn pods_on<'a>(
-        &'a self,
-        node: &'a str,
-        namespace: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
-        Box::pin(async move {
-            let kind = Self::kind_named("", "pods")?;
-            let snapshot = self.cache(kind)?.snapshot(&Selection::on_node(namespace, node))?;
-            Ok(snapshot.entries.iter().map(|pod| Arc::new(pod.object())).collect())
-        })
     }
 }
 

@@ -4,6 +4,8 @@
 //! trap: everything but the runtime, the volumes and the node server is the real agent; pods become
 //! Ready with addresses of 198.18.0.0/15 that nothing answers on.
 
+mod usage;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use kijabi_client::Cache;
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+pub use self::usage::Summaries;
 use crate::Error;
 use crate::api::Kube;
 use crate::events::Recorder;
@@ -48,6 +51,10 @@ pub struct Config {
     pub taints: Vec<Taint>,
     /// Most pods a node.
     pub pods_max: u32,
+    /// Whether each node also has the watches of a real node's network.
+    pub watches_network: bool,
+    /// Where the nodes' usage can be asked for.
+    pub summaries: Summaries,
 }
 
 impl Config {
@@ -60,6 +67,8 @@ impl Config {
             labels: BTreeMap::new(),
             taints: Vec::new(),
             pods_max: PODS_MAX,
+            watches_network: false,
+            summaries: Summaries::default(),
         }
     }
 }
@@ -134,6 +143,7 @@ async fn node(
         isolation: None,
         host: Arc::default(),
     });
+    config.summaries.add(&shared);
     let heartbeat = Heartbeat {
         client: config.client.clone(),
         facts,
@@ -144,6 +154,10 @@ async fn node(
     tokio::select! {
         () = shutdown.wait() => return,
         _ = heartbeat.register() => drop(turn),
+    }
+    if config.watches_network {
+        let watches = kijabi_network::simulated::watch(config.client.clone());
+        kijabi_common::tasks::spawn_until("hollow-network", shutdown.clone(), watches);
     }
     tokio::join!(heartbeat.run(shutdown.clone()), crate::pod::run(shared, shutdown));
 }
