@@ -25,6 +25,8 @@ pub const EVENT_RING_REVISIONS_MAX: usize = 65_536;
 /// Bytes of events kept in memory for them, as they are and encoded; more than those of one entry with
 /// its previous values. Watchers that are further behind read the state.
 pub const EVENT_RING_BYTES_MAX: usize = 12 << 20;
+/// Bytes of them that are kept when every watcher has had them, for watches that begin in the past.
+pub const EVENT_RING_DELIVERED_BYTES: usize = 1 << 20;
 /// Watch streams that the apply loop itself tells of an event; more are told by a task of its own,
 /// and so many of them at a time.
 pub const WATCH_FAN_OUT_INLINE_MAX: usize = 16;
@@ -89,7 +91,7 @@ pub const PROPOSAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// Reads waiting for one round of the read barrier.
 pub const READ_BARRIER_WAITERS_MAX: usize = 65_536;
 /// Bytes of recent Raft entries kept in memory; older ones are read from the log's files.
-pub const LOG_CACHE_BYTES_MAX: usize = 8 << 20;
+pub const LOG_CACHE_BYTES_MAX: usize = 4 << 20;
 /// Size of one file of the Raft log.
 pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
 /// Largest frame of the Raft log; a longer length in a file is corruption.

@@ -87,6 +87,17 @@ struct Parts {
 impl Member {
     /// Starts a member and returns once it serves.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        Self::start_boxed(config).await
+    }
+
+    /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
+    fn start_boxed(
+        config: Config,
+    ) -> futures::future::BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_here(config))
+    }
+
+    async fn start_here(config: Config) -> Result<Self, StartError> {
         Ok(start(config).await?)
     }
 

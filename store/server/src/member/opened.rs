@@ -77,12 +77,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let remote = Remote::new(0, Arc::clone(&dial), patience);
     let identity = join::establish(&dir, &config, &remote).await?;
     let members = if identity.joined { BTreeMap::new() } else { identity::first_members(&config) };
-    let metrics = Arc::new(Metrics::of(
-        identity.member_id,
-        ETCD_VERSION,
-        &config,
-        &serve::gateway::routes::rpcs(),
-    ));
+    let metrics =
+        Arc::new(Metrics::of(identity.member_id, ETCD_VERSION, &config, &serve::offered::rpcs()));
     let activity = Activity::new(Arc::clone(&metrics));
     let crew = RunningCrew::start("raft");
     let peers = Peers::new(identity, Arc::clone(&dial), patience, activity, crew.spawner().clone());

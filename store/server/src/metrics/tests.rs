@@ -64,7 +64,7 @@ const DEBIANS: &str = include_str!("etcd-3.4.txt");
 
 fn rendered() -> String {
     let config = Config { extensive_metrics: true, ..Config::default() };
-    let rpcs = crate::serve::gateway::routes::rpcs();
+    let rpcs = crate::serve::offered::rpcs();
     let metrics = Metrics::of(1, "3.6.14", &config, &rpcs);
     let machine = Machine::open(
         std::sync::Arc::new(kijabi_machine::state::MemoryState::default()) as _,

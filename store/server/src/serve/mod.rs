@@ -15,6 +15,7 @@ mod grpc;
 mod health;
 mod http;
 mod listener;
+pub(crate) mod offered;
 pub mod page;
 mod refusal;
 mod stream_body;

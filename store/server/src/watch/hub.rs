@@ -1,19 +1,17 @@
 //! Where applied revisions are published once, and every stream picks up what it watches.
 //!
-//! Owns: the ring of recent revisions, and telling each stream of what it watches. Must not know:
+//! Owns: what stays in the ring, and telling each stream of what it watches. Must not know:
 //! sockets, watch ids. A newcomer's trap: a stream is told only of the first revision it may have missed;
 //! everything before that and after its last visit holds nothing for it, so it never looks at it.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-use kijabi_base::check;
 use kijabi_base::limits::{
-    EVENT_RING_BYTES_MAX, EVENT_RING_REVISIONS_MAX, WATCH_FAN_OUT_INLINE_MAX,
-    WATCH_HISTORY_READS_MAX,
+    EVENT_RING_DELIVERED_BYTES, WATCH_FAN_OUT_INLINE_MAX, WATCH_HISTORY_READS_MAX,
 };
 use kijabi_machine::{KeyRange, RevisionEvents};
 use parking_lot::Mutex;
@@ -21,6 +19,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::encoded::Encoded;
 use super::interest::{Interest, Stream, StreamId, Wanted};
+use super::ring::Ring;
 use super::tally::Tally;
 use crate::store::EventSink;
 
@@ -38,17 +37,6 @@ pub(crate) struct Hub {
     readings: Arc<Semaphore>,
     /// How many watch.
     tally: Arc<Tally>,
-}
-
-/// The recent revisions.
-#[derive(Debug)]
-struct Ring {
-    /// The last revision that was published.
-    published: i64,
-    revisions: VecDeque<Arc<Encoded>>,
-    bytes: usize,
-    /// The last revision when [`Hub::forget_old`] was called before.
-    old: i64,
 }
 
 /// Who watches.
@@ -92,7 +80,7 @@ pub(crate) struct Pickup {
 impl Hub {
     /// A hub of a store that stands at `revision`.
     pub(crate) fn new(revision: i64) -> Arc<Self> {
-        let ring = Ring { published: revision, revisions: VecDeque::new(), bytes: 0, old: 0 };
+        let ring = Ring { published: revision, ..Ring::default() };
         let streams = Streams {
             told: revision,
             interest: Interest::default(),
@@ -151,6 +139,19 @@ impl Hub {
         drop(forgotten);
     }
 
+    /// Drops the events that no stream has still to pick up, but for the youngest.
+    fn forget_delivered(&self) {
+        // The apply loop does not wait for a round of telling.
+        let Some(streams) = self.streams.try_lock() else { return };
+        let missed = streams.registered.values().map(|it| it.stream.missed());
+        let needed = missed.map(|missed| missed.unwrap_or(streams.told + 1)).min();
+        let mut ring = self.ring.lock();
+        ring.fresh_bytes = 0;
+        ring.drop_while(|ring, oldest| {
+            ring.bytes > EVENT_RING_DELIVERED_BYTES && needed.is_none_or(|needed| oldest < needed)
+        });
+    }
+
     /// Wakes those who were told, or leaves that to [`Hub::keep_telling`] if they are many.
     fn wake(&self, streams: &mut Streams) {
         match streams.interest.asleep.len() {
@@ -200,12 +201,16 @@ impl Hub {
 
 impl EventSink for Hub {
     fn publish(&self, events: &[Arc<RevisionEvents>]) {
-        {
+        let has_grown = {
             let mut ring = self.ring.lock();
             for revision in events {
                 ring.push(revision);
             }
             ring.trim();
+            ring.fresh_bytes > EVENT_RING_DELIVERED_BYTES
+        };
+        if has_grown {
+            self.forget_delivered();
         }
         // Whoever registers after this look finds the revisions published.
         match self.stream_count.load(Ordering::Acquire) {
@@ -214,53 +219,6 @@ impl EventSink for Hub {
             few if few <= WATCH_FAN_OUT_INLINE_MAX => self.catch_up(&mut self.streams.lock()),
             _ => self.untold.notify_one(),
         }
-    }
-}
-
-impl Ring {
-    fn push(&mut self, revision: &Arc<RevisionEvents>) {
-        check!(
-            Watch1,
-            revision.revision == self.published + 1,
-            "published {} after {}",
-            revision.revision,
-            self.published
-        );
-        self.published = revision.revision;
-        self.bytes += bytes(revision);
-        self.revisions.push_back(Arc::new(Encoded::new(Arc::clone(revision))));
-    }
-
-    /// Keeps the ring within its bounds; a single revision may exceed them while it is the last.
-    fn trim(&mut self) {
-        while self.revisions.len() > EVENT_RING_REVISIONS_MAX
-            || (self.bytes > EVENT_RING_BYTES_MAX && self.revisions.len() > 1)
-        {
-            let Some(oldest) = self.revisions.pop_front() else { break };
-            self.bytes -= bytes(&oldest);
-        }
-    }
-
-    fn forget_old(&mut self) -> Vec<Arc<Encoded>> {
-        let count = self.revisions.partition_point(|revision| revision.revision <= self.old);
-        let forgotten: Vec<_> = self.revisions.drain(..count).collect();
-        self.bytes -= forgotten.iter().map(|revision| bytes(revision)).sum::<usize>();
-        self.old = self.published;
-        if self.revisions.is_empty() {
-            self.revisions.shrink_to(0);
-        }
-        forgotten
-    }
-
-    /// At most `max` revisions from `from` on; `None` if the ring begins later.
-    fn recent(&self, from: i64, max: usize) -> Option<Vec<Arc<Encoded>>> {
-        if from > self.published {
-            return Some(Vec::new());
-        }
-        let first = self.revisions.front()?.revision;
-        let skip = usize::try_from(from.checked_sub(first)?).ok()?;
-        let until = skip.saturating_add(max).min(self.revisions.len());
-        Some(self.revisions.range(skip.min(until)..until).cloned().collect())
     }
 }
 
@@ -299,19 +257,6 @@ impl Streams {
         let all = self.registered.values().map(|registered| &registered.stream);
         self.interest.asleep.extend(all.filter(|stream| stream.tell(missed)).cloned());
     }
-}
-
-/// Bytes that a revision's events hold, about: as they are, and encoded.
-fn bytes(revision: &RevisionEvents) -> usize {
-    const EVENT_OVERHEAD_BYTES: usize = 256;
-    let of = |kv: &Option<kijabi_proto::mvccpb::KeyValue>| {
-        kv.as_ref().map_or(0, |kv| 2 * (kv.key.len() + kv.value.len()))
-    };
-    revision
-        .events
-        .iter()
-        .map(|event| EVENT_OVERHEAD_BYTES + of(&event.kv) + of(&event.prev_kv))
-        .sum()
 }
 
 // === impl Registration ===
@@ -406,6 +351,7 @@ impl Drop for Registration {
 
 #[cfg(test)]
 mod tests {
+    use kijabi_base::limits::EVENT_RING_REVISIONS_MAX;
     use kijabi_proto::mvccpb::{Event, KeyValue};
 
     use super::*;
@@ -456,6 +402,21 @@ mod tests {
         hub.publish(&[revision(10, "a")]);
         assert_eq!(numbers(&stream.pick_up(10)), [10]);
         assert!(stream.recent(9, 5).0.is_none());
+    }
+
+    #[test]
+    fn the_ring_keeps_much_only_for_a_stream_that_has_not_had_it() {
+        let hub = Hub::new(1);
+        let stream = hub.register(0);
+        stream.cover(KeyRange::of(b"a", b"\0"));
+        let key = "a".repeat(EVENT_RING_DELIVERED_BYTES / 20);
+        (2..42).for_each(|number| hub.publish(&[revision(number, &key)]));
+        assert_eq!(numbers(&stream.pick_up(100)), (2..42).collect::<Vec<_>>());
+        for number in 42..82 {
+            hub.publish(&[revision(number, &key)]);
+            assert_eq!(numbers(&stream.pick_up(100)), [number]);
+        }
+        assert!(hub.ring.lock().bytes < EVENT_RING_DELIVERED_BYTES * 5 / 2);
     }
 
     #[test]

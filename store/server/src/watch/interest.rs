@@ -79,6 +79,11 @@ impl Stream {
         self.waker.wake();
     }
 
+    /// The first revision that it has still to pick up.
+    pub(super) fn missed(&self) -> Option<i64> {
+        Some(self.missed_from.load(Ordering::Relaxed)).filter(|missed| *missed != 0)
+    }
+
     /// Takes what it was told.
     pub(super) fn take_missed(&self) -> Option<i64> {
         let missed = self.missed_from.swap(0, Ordering::Relaxed);

@@ -12,6 +12,7 @@ mod hub;
 mod interest;
 mod outbox;
 mod respond;
+mod ring;
 mod session;
 mod stream;
 mod tally;

@@ -8,8 +8,6 @@ use std::sync::OnceLock;
 
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use crate::metrics::rpc::Rpc;
-
 /// Paths below `/v3/` and the RPC of each.
 const ROUTES: &[(&str, &str)] = &[
     ("kv/range", "etcdserverpb.KV/Range"),
@@ -65,24 +63,6 @@ const ROUTES: &[(&str, &str)] = &[
     ("election/resign", "v3electionpb.Election/Resign"),
 ];
 
-/// The packages whose services clients are offered.
-const PACKAGES: &[&str] = &["etcdserverpb", "v3lockpb", "v3electionpb"];
-/// And who is only asked by gRPC.
-const HEALTH_PACKAGE: &str = "grpc.health.v1";
-
-/// All RPCs that clients are offered, to be counted.
-pub(crate) fn rpcs() -> Vec<Rpc> {
-    let offered = |package: &str| PACKAGES.contains(&package) || package == HEALTH_PACKAGE;
-    let services = pool().services().filter(|service| offered(service.package_name()));
-    let rpc = |method: MethodDescriptor| Rpc {
-        service: method.parent_service().full_name().to_owned(),
-        method: method.name().to_owned(),
-        client_streaming: method.is_client_streaming(),
-        server_streaming: method.is_server_streaming(),
-    };
-    services.flat_map(|service| service.methods().map(rpc).collect::<Vec<_>>()).collect()
-}
-
 /// What the protocol describes of itself.
 pub(crate) fn pool() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
@@ -114,7 +94,8 @@ mod tests {
     use super::*;
 
     fn services() -> impl Iterator<Item = prost_reflect::ServiceDescriptor> {
-        pool().services().filter(|service| PACKAGES.contains(&service.package_name()))
+        let packages = ["etcdserverpb", "v3lockpb", "v3electionpb"];
+        pool().services().filter(move |service| packages.contains(&service.package_name()))
     }
 
     #[test]
