@@ -23,7 +23,7 @@ use crate::run::roles;
 
 /// A third of the CPU of a write went into the C library's allocator.
 #[global_allocator]
-static ALLOCATOR: kijabi_allocator::MiMalloc = kijabi_allocator::MiMalloc;
+static ALLOCATOR: kijabi_allocator::Allocator = kijabi_allocator::Allocator;
 
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();

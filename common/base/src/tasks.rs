@@ -6,6 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
@@ -51,7 +52,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    spawn_in(Group::current(), name, future)
+    spawn_in(Group::current(), name, Box::pin(future))
 }
 
 /// Runs `future` until it ends or `shutdown` is triggered, whichever is first.
@@ -59,7 +60,7 @@ pub fn spawn_until<F>(name: &'static str, shutdown: Shutdown, future: F) -> Join
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    spawn(name, until(shutdown, future))
+    spawn_until_in(Group::current(), name, shutdown, Box::pin(future))
 }
 
 /// The same for the work of one connection, request or pod: a panic in it, or in a task that it
@@ -68,7 +69,7 @@ pub fn spawn_isolated<F>(name: &'static str, shutdown: Shutdown, future: F) -> J
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    spawn_in(None, name, until(shutdown, future))
+    spawn_until_in(None, name, shutdown, Box::pin(future))
 }
 
 /// Runs the work of one connection or request to its end; a panic in it fails nothing else.
@@ -77,7 +78,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    spawn_in(None, name, future)
+    spawn_in(None, name, Box::pin(future))
 }
 
 pub(crate) async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) {
@@ -89,11 +90,21 @@ pub(crate) async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) 
     }
 }
 
-fn spawn_in<F>(group: Option<Arc<Group>>, name: &'static str, future: F) -> JoinHandle<F::Output>
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
+fn spawn_until_in(
+    group: Option<Arc<Group>>,
+    name: &'static str,
+    shutdown: Shutdown,
+    future: BoxFuture<'static, ()>,
+) -> JoinHandle<()> {
+    spawn_in(group, name, Box::pin(until(shutdown, future)))
+}
+
+/// The future is boxed, because tokio's task is several kilobytes of code for each type of future.
+fn spawn_in<T: Send + 'static>(
+    group: Option<Arc<Group>>,
+    name: &'static str,
+    future: BoxFuture<'static, T>,
+) -> JoinHandle<T> {
     let caught = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
         ended.unwrap_or_else(|payload| {
             crate::supervisor::fail(Panic::caught(name, &*payload));
@@ -109,7 +120,7 @@ where
     F: FnOnce() -> R + Send + 'static,
     R: Send + 'static,
 {
-    tokio::task::spawn_blocking(work)
+    tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> R + Send>)
 }
 
 /// Threads that do upkeep at the same time.

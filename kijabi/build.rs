@@ -1,0 +1,35 @@
+//! Asks the linker for a smaller program in optimised builds, as far as it and the C library can.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+/// One copy of identical functions (lld, gold); a packed table of relocations (glibc 2.36).
+const WANTED: [&str; 2] = ["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    if variable("PROFILE") != "release" || variable("HOST") != variable("TARGET") {
+        return;
+    }
+    let flags = variable("CARGO_ENCODED_RUSTFLAGS");
+    for argument in WANTED {
+        if works(&variable("RUSTC"), &flags, Path::new(&variable("OUT_DIR")), argument) {
+            println!("cargo::rustc-link-arg-bins={argument}");
+        }
+    }
+}
+
+/// Whether an empty program links with the argument, and runs.
+fn works(rustc: &str, flags: &str, directory: &Path, argument: &str) -> bool {
+    let (source, program) = (directory.join("probe.rs"), directory.join("probe"));
+    let succeeds = |command: &mut Command| {
+        command.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|it| it.success())
+    };
+    let mut build = Command::new(rustc);
+    build.args(flags.split('\x1f').filter(|flag| !flag.is_empty()));
+    build.arg(format!("-Clink-arg={argument}")).arg("-o").arg(&program).arg(&source);
+    std::fs::write(&source, "fn main() {}").is_ok()
+        && succeeds(&mut build)
+        && succeeds(&mut Command::new(program))
+}
