@@ -3,6 +3,7 @@
 //! Without `--kubeconfig`, every role runs as a child process, so that CPU and memory can be
 //! attributed to it. All other figures come from the Kubernetes API and work on any cluster.
 
+mod network;
 mod observe;
 mod peer;
 mod report;
@@ -44,6 +45,15 @@ pub struct Options {
     /// Replicas of the Deployment.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..))]
     pods: u32,
+    /// Give the hollow nodes the watches of a service proxy, DNS, routes and network policies.
+    #[arg(long)]
+    network_watches: bool,
+    /// Services to create first; one of them selects the pods.
+    #[arg(long, default_value_t = 0)]
+    services: u32,
+    /// NetworkPolicies to create first; one of them selects the pods.
+    #[arg(long, default_value_t = 0)]
+    policies: u32,
     /// Measure this cluster instead of starting one. --server-pid names its local processes.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
@@ -167,12 +177,13 @@ async fn measure(
         }
     };
     let client = connect(kubeconfig).await?;
-    let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": name}}))?;
+    let namespace: Namespace = kijabi_client::json::decode(&json!({"metadata": {"name": name}}))?;
     Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
+    network::create(&client, name, options.services, options.policies).await?;
     let started = clock::now();
     if options.nodes > 0 {
         progress(&format!("starting {} hollow nodes", options.nodes));
-        roles.start_nodes(kubeconfig, options.nodes, name)?;
+        roles.start_nodes(kubeconfig, options, name)?;
         observe::nodes_ready(&client, name, options.nodes).await?;
     }
     let nodes_ready_s = started.elapsed().as_secs_f64();
@@ -201,6 +212,7 @@ async fn measure(
         leader_changes: leaders.iter().zip(&leaders_after).filter(|(old, new)| old != new).count(),
         relists: report::relists(&requests),
         requests,
+        open_watches: observe::open_watches(&client).await,
         slowest_p99_s: observe::slowest_p99(&client).await,
         idle_device_bytes_per_s: (before.device_bytes - at_rest.device_bytes) as f64
             / (before.at - at_rest.at).as_secs_f64(),
@@ -211,7 +223,7 @@ fn deployment(options: &Options, name: &str) -> serde_json::Result<Deployment> {
     let labels = json!({"app": "bench"});
     let container = json!({"name": "pause", "image": options.image,
         "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}}});
-    serde_json::from_value(json!({
+    kijabi_client::json::decode(&json!({
         "metadata": {"name": "bench"},
         "spec": {
             "replicas": options.pods,

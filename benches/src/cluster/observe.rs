@@ -154,6 +154,18 @@ pub(super) async fn requests(client: &Client) -> BTreeMap<String, u64> {
     parse_requests(&get(client, "/metrics").await.unwrap_or_default())
 }
 
+/// The watches that are open, by resource.
+pub(super) async fn open_watches(client: &Client) -> BTreeMap<String, u64> {
+    let metrics = get(client, "/metrics").await.unwrap_or_default();
+    let mut counts = BTreeMap::new();
+    for (labels, count) in series(&metrics, "apiserver_longrunning_requests") {
+        if let (Some(&"WATCH"), Some(&resource)) = (labels.get("verb"), labels.get("resource")) {
+            *counts.entry(resource.to_owned()).or_default() += count as u64;
+        }
+    }
+    counts
+}
+
 /// The highest 99th percentile among the kinds of calls for one object, and among those for lists.
 pub(super) async fn slowest_p99(client: &Client) -> [f64; 2] {
     let metrics = get(client, "/metrics").await.unwrap_or_default();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 
-use super::roles::{CLUSTER_CIDR, Roles, free_ports};
+use super::roles::{CLUSTER_CIDR, QUOTA, Roles, free_ports};
 
 const QPS: u32 = 100_000;
 
@@ -24,7 +24,7 @@ impl Roles {
         let flags = format!(
             "--data-dir=store --listen-client-urls={client} --advertise-client-urls={client} \
              --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-             --initial-cluster=default={peer} --log-level=warn"
+             --initial-cluster=default={peer} --log-level=warn {QUOTA}"
         );
         start("etcd", &flags)?;
         let flags = format!(

@@ -20,6 +20,8 @@ pub(super) struct Report {
     /// List requests during the rollout; unknown without the API server's metrics.
     pub(super) relists: Option<u64>,
     pub(super) requests: BTreeMap<String, u64>,
+    /// By resource, after the rollout.
+    pub(super) open_watches: BTreeMap<String, u64>,
     /// Of the kinds of calls for one object, and of those for lists: the highest 99th percentile, as the
     /// upper bound of its bucket. Kubernetes' objectives are 1 s and 30 s.
     pub(super) slowest_p99_s: [f64; 2],
@@ -56,6 +58,7 @@ pub(super) struct Cost {
     net_cpu_ms_per_pod: f64,
     pub(super) idle_mib: u64,
     pub(super) final_mib: u64,
+    pub(super) final_anonymous_mib: u64,
     peak_mib: u64,
 }
 
@@ -76,6 +79,7 @@ pub(super) fn costs([rest, before, after]: [&Sample; 3], pods: u32) -> Vec<Cost>
                 net_cpu_ms_per_pod: per_pod(used - idle_cores * rollout_s),
                 idle_mib: before.rss_kib / 1_024,
                 final_mib: after.rss_kib / 1_024,
+                final_anonymous_mib: after.anonymous_kib / 1_024,
                 peak_mib: after.peak_kib / 1_024,
             }
         })
@@ -119,6 +123,7 @@ impl fmt::Display for Report {
         )?;
         let [object, list] = self.slowest_p99_s;
         writeln!(f, "API calls: p99 at most {object} s for an object, {list} s for a list")?;
+        writeln!(f, "open watches: {}", self.open_watches.values().sum::<u64>())?;
         let relists = self.relists.map_or("unknown".to_owned(), |count| count.to_string());
         writeln!(
             f,
@@ -127,19 +132,20 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "{:25}idle cores CPU ms/pod  less idle   idle MiB  final MiB   peak MiB",
+            "{:25}idle cores CPU ms/pod  less idle   idle MiB  final MiB  anonymous   peak MiB",
             "role"
         )?;
         for cost in &self.roles {
             writeln!(
                 f,
-                "{:24}{:11.2}{:11.2}{:11.2}{:11}{:11}{:11}",
+                "{:24}{:11.2}{:11.2}{:11.2}{:11}{:11}{:11}{:11}",
                 cost.role,
                 cost.idle_cores,
                 cost.cpu_ms_per_pod,
                 cost.net_cpu_ms_per_pod,
                 cost.idle_mib,
                 cost.final_mib,
+                cost.final_anonymous_mib,
                 cost.peak_mib
             )?;
         }

@@ -15,6 +15,8 @@ use super::{Options, POLL, RUN_LABEL, connect, observe};
 use crate::load::server::{cpu_s, status_kib};
 
 pub(super) const CLUSTER_CIDR: &str = "10.128.0.0/9";
+/// The most that etcd recommends, as in Kubernetes' own scale tests.
+pub(super) const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
 pub(super) struct Roles {
     program: PathBuf,
@@ -36,6 +38,8 @@ pub(super) struct Usage {
     pub(super) name: String,
     pub(super) cpu_s: f64,
     pub(super) rss_kib: u64,
+    /// Without the pages of files, such as the program's code, which processes share.
+    pub(super) anonymous_kib: u64,
     pub(super) peak_kib: u64,
 }
 
@@ -72,6 +76,7 @@ impl Roles {
             "store",
             &[
                 "--data-dir=store",
+                QUOTA,
                 "--listen-client-urls",
                 &store,
                 "--advertise-client-urls",
@@ -129,19 +134,18 @@ impl Roles {
     pub(super) fn start_nodes(
         &self,
         kubeconfig: &Path,
-        count: usize,
+        options: &Options,
         run: &str,
     ) -> anyhow::Result<()> {
-        self.start(
-            "agent",
-            &[
-                &format!("--kubeconfig={}", kubeconfig.canonicalize()?.display()),
-                &format!("--hollow={count}"),
-                &format!("--hollow-prefix={run}-"),
-                &format!("--node-labels={RUN_LABEL}={run}"),
-                &format!("--hollow-taints={RUN_LABEL}={run}"),
-            ],
-        )
+        let flags = [
+            format!("--kubeconfig={}", kubeconfig.canonicalize()?.display()),
+            format!("--hollow={}", options.nodes),
+            format!("--hollow-prefix={run}-"),
+            format!("--node-labels={RUN_LABEL}={run}"),
+            format!("--hollow-taints={RUN_LABEL}={run}"),
+        ];
+        let watches = options.network_watches.then_some("--hollow-watches");
+        self.start("agent", &flags.iter().map(String::as_str).chain(watches).collect::<Vec<_>>())
     }
 
     /// Resolves when a child exits, with the last line of its log.
@@ -163,6 +167,7 @@ impl Roles {
             name: name.to_owned(),
             cpu_s: cpu_s(pid),
             rss_kib: status_kib(pid, "VmRSS:"),
+            anonymous_kib: status_kib(pid, "RssAnon:"),
             peak_kib: status_kib(pid, "VmHWM:"),
         };
         let mut processes: Vec<Usage> =

@@ -17,10 +17,13 @@ const SIDES: [(&str, RGBColor); 2] =
 type Figure = (&'static str, fn(&Report) -> f64);
 
 /// The chart has the first three.
-const FIGURES: [Figure; 6] = [
+const FIGURES: [Figure; 7] = [
     ("pods Ready a second", |it| it.rollout.ready_per_s),
     ("control plane's CPU a pod, ms", |it| it.control_plane().map(|it| it.cpu_ms_per_pod).sum()),
     ("its memory afterwards, MiB", |it| it.control_plane().map(|it| it.final_mib as f64).sum()),
+    ("of that anonymous, MiB", |it| {
+        it.control_plane().map(|it| it.final_anonymous_mib as f64).sum()
+    }),
     ("its idle CPU, % of a core", |it| it.control_plane().map(|it| it.idle_cores * 100.0).sum()),
     ("its idle memory, MiB", |it| it.control_plane().map(|it| it.idle_mib as f64).sum()),
     ("idle writes to the block device, MB a day", |it| it.idle_device_bytes_per_s * 0.0864),

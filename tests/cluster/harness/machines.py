@@ -186,6 +186,10 @@ class Machine:
                 found.append(path.read_bytes().decode(errors="replace").split("\0"))
         return found
 
+    def pid(self):
+        """That of `kijabi run`, as this process sees it."""
+        return int(run("pgrep", f"--ns={self._first.pid}", "--nslist=net", "--full", r"^\S*kijabi .*\brun\b"))
+
     def is_running(self):
         return any(it[0].endswith("kijabi") and "run" in it for it in self.processes())
 

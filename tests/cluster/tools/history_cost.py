@@ -5,6 +5,7 @@ that the machine's changing speed affects both alike.
 """
 
 import argparse
+import statistics
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +21,7 @@ TURN = 500
 MAPS, PODS = "/api/v1/namespaces/default/configmaps", "/api/v1/namespaces/default/pods"
 MAIN = container(env=[{"name": f"E{n}", "value": "value"} for n in range(10)])
 READY = {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+MEMORY = "the API server's memory afterwards, MB"
 Request = tuple[str, str, Any]
 
 
@@ -46,35 +48,45 @@ class Side:
         self.api.serviceaccounts.create({"metadata": {"name": "default"}})
         self.connections = servers.enter_context(Connections(self.api, CONNECTIONS))
 
-    def cpu_us(self) -> list[float]:
+    def cpu_us(self) -> float:
         """Of the API server and the store, once the history has all that was written."""
         self.api.request("GET", "/history/changes?limit=1&namespace=none", check=False)
-        return [time.clock_gettime(~pid << 3 | 2) * 1e6 for pid in self.pids]
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids) * 1e6
 
     def rss_mb(self) -> float:
         return int(Path(f"/proc/{self.pids[0]}/status").read_text().split("VmRSS:")[1].split()[0]) / 1024
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--count", type=int, default=10_000, help="writes of each sort")
-    count = parser.parse_args().count
+def one_round(count: int) -> dict[str, list[float]]:
+    """Microseconds for each sort of write, and at last the API server's memory: without and with."""
+    figures = {}
     with Servers() as one, Servers() as other:
         sides = [Side(one), Side(other, f"--history-dir={other.directory}/history")]
         assert [side.api.request("GET", "/history", check=False).status_code for side in sides] == [404, 200]
-        print("API server's memory, off and on: {:.1f} and {:.1f} MB".format(*map(Side.rss_mb, sides)))
-        print(f"{'µs':26}{'API server: off, on':>26}{'with the store: off, on':>26}")
         for name, (content_type, request) in WRITES.items():
             before = [side.cpu_us() for side in sides]
-            for first in range(0, count, TURN):
-                for side in sides:
-                    requests = [request(n) for n in range(first, min(first + TURN, count))]
+            for turn, first in enumerate(range(0, count, TURN)):
+                requests = [request(n) for n in range(first, min(first + TURN, count))]
+                for side in sides[:: -1 if turn % 2 else 1]:
                     side.connections.send(requests, content_type)
-            used = [[b - a for a, b in zip(was, side.cpu_us())] for was, side in zip(before, sides)]
-            pairs = [[it[0] for it in used], [sum(it) for it in used]]
-            cells = [f"{off / count:10.0f}{on / count:8.0f}{on / off - 1:+8.1%}" for off, on in pairs]
-            print(f"{name:26}{''.join(cells)}")
-        print("API server's memory, off and on: {:.1f} and {:.1f} MB".format(*map(Side.rss_mb, sides)))
+            figures[name] = [(side.cpu_us() - was) / count for was, side in zip(before, sides)]
+        figures["the mean of these"] = [statistics.mean(side) for side in zip(*figures.values())]
+        return figures | {MEMORY: [side.rss_mb() for side in sides]}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--count", type=int, default=10_000, help="writes of each sort")
+    parser.add_argument("--rounds", type=int, default=3, help="each with new servers")
+    arguments = parser.parse_args()
+    rounds = [one_round(arguments.count) for _ in range(arguments.rounds)]
+    print("| | history off | on | added | range |\n|---|---|---|---|---|")
+    for name in rounds[0]:
+        pairs = [it[name] for it in rounds]
+        added = sorted(on - off if name == MEMORY else (on / off - 1) * 100 for off, on in pairs)
+        off, on = (statistics.median(side) for side in zip(*pairs))
+        middle = f"{statistics.median(added):.1f} {'MB' if name == MEMORY else '%'}"
+        print(f"| {name} | {off:.0f} | {on:.0f} | {middle} | {added[0]:.1f} to {added[-1]:.1f} |")
 
 
 if __name__ == "__main__":
