@@ -81,8 +81,10 @@ impl Choice {
         self.servers.get(self.in_use).copied()
     }
 
-    /// The same choice among other servers. The one in use stays while it is among them.
-    fn among(&self, servers: Vec<SocketAddr>) -> Self {
+    /// The same choice among other servers. If they do not include the one in use, it comes last
+    /// and is left when one of them is ready: after a recovery, a list can name only dead ones.
+    fn among(&self, mut servers: Vec<SocketAddr>) -> Self {
+        servers.extend(self.server().filter(|used| !servers.contains(used)));
         let in_use = self.server().and_then(|used| servers.iter().position(|one| *one == used));
         Self { servers, in_use: in_use.unwrap_or(0) }
     }
@@ -132,9 +134,12 @@ impl Balancer {
 
     /// Takes a new list of servers, in the order of preference; an empty one is not believed.
     pub(crate) fn set_servers(&self, servers: Vec<SocketAddr>) {
+        if servers.is_empty() {
+            return;
+        }
         self.choice.send_if_modified(|choice| {
             let next = choice.among(servers);
-            let changed = !next.servers.is_empty() && next != *choice;
+            let changed = next != *choice;
             if changed {
                 *choice = next;
             }
@@ -333,6 +338,12 @@ mod tests {
     fn a_new_list_keeps_the_server_in_use() {
         let choice = Choice { in_use: 1, ..Choice::new(servers(&[1, 2])) };
         assert_eq!(choice.among(servers(&[3, 1, 2])).server(), choice.server());
-        assert_eq!(choice.among(servers(&[3, 1])).server(), Some(servers(&[3])[0]));
+        let unlisted = choice.among(servers(&[3, 1]));
+        assert_eq!(unlisted, Choice { servers: servers(&[3, 1, 2]), in_use: 2 });
+        let [gone, ready] = [Health::Gone, Health::Ready].map(Some);
+        assert_eq!(unlisted.judge(&[gone, gone, ready]), Verdict::Stay, "the listed are dead");
+        assert_eq!(unlisted.judge(&[gone, ready, ready]), Verdict::Use(1));
+        let left = Choice { in_use: 1, ..unlisted };
+        assert_eq!(left.among(servers(&[3, 1])).servers, servers(&[3, 1]));
     }
 }

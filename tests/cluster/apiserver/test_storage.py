@@ -115,7 +115,7 @@ def test_events_are_served_from_the_store_until_somebody_watches_them(servers):
 
     def window():
         lines = api.request("GET", "/metrics").text.splitlines()
-        return [it.split()[-1] for it in lines if "window" in it and 'resource="events"' in it]
+        return [it.split()[-1] for it in lines if "watch_cache_events" in it and 'resource="events"' in it]
 
     first = create("a")["metadata"]["resourceVersion"]
     create("b")
