@@ -16,7 +16,7 @@ use crate::exchange::{ApiRequest, ResourceHandler, Warnings};
 use crate::request::RequestInfo;
 use crate::user::{MASTERS, User};
 
-const USER: &str = "system:apiserver";
+pub(crate) const USER: &str = "system:apiserver";
 const USER_AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver");
 
 /// A request that was not answered with success.

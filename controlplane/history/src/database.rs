@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options};
 
-use crate::limits::{BLOCK_CACHE_BYTES, UNLOGGED_BATCH_BYTES, WRITE_BUFFER_BYTES};
+use crate::limits::{BLOCK_CACHE_BYTES, BURST_BATCH_BYTES, BURST_LOGGED_BYTES, WRITE_BUFFER_BYTES};
 use crate::stored::{Extent, FORMAT, Usage};
 use crate::{Content, Error, Gap, keys};
 
@@ -61,8 +61,8 @@ pub struct History {
     pub(crate) content: Box<dyn Content>,
     pub(crate) totals: RwLock<Totals>,
     pub(crate) writer: Mutex<()>,
-    /// Whether the memory table has writes that are not in the log.
-    has_unlogged: AtomicBool,
+    /// Bytes of the present burst.
+    burst: AtomicUsize,
 }
 
 impl std::fmt::Debug for History {
@@ -82,13 +82,13 @@ impl History {
         let db = DB::open(&options(), directory.join(DATABASE))?;
         let totals = RwLock::new(Totals::read(&db)?);
         let directory = directory.to_owned();
-        let (writer, has_unlogged) = Default::default();
-        Ok(Self { db, directory, settings, content, totals, writer, has_unlogged })
+        let (writer, burst) = Default::default();
+        Ok(Self { db, directory, settings, content, totals, writer, burst })
     }
 
     /// Whether [`History::settle`] has something to do.
     pub fn is_unsettled(&self) -> bool {
-        self.has_unlogged.load(Ordering::Relaxed)
+        self.burst.load(Ordering::Relaxed) > BURST_LOGGED_BYTES
     }
 
     /// Writes the end of a burst to the files, where it outlasts this process and others can read it.
@@ -96,17 +96,20 @@ impl History {
         let _writer = self.writer.lock();
         if self.is_unsettled() {
             self.db.flush()?;
-            self.has_unlogged.store(false, Ordering::Relaxed);
+            self.burst.store(0, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// After a write that skipped the log all others do, or a crash could keep them and lose it.
     pub(crate) fn write(&self, batch: rocksdb::WriteBatch) -> Result<(), Error> {
-        let is_unlogged = self.is_unsettled() || batch.size_in_bytes() >= UNLOGGED_BATCH_BYTES;
-        self.has_unlogged.store(is_unlogged, Ordering::Relaxed);
+        if self.is_unsettled() || batch.size_in_bytes() >= BURST_BATCH_BYTES {
+            self.burst.fetch_add(batch.size_in_bytes(), Ordering::Relaxed);
+        } else {
+            self.burst.store(0, Ordering::Relaxed);
+        }
         let mut options = rocksdb::WriteOptions::default();
-        options.disable_wal(is_unlogged);
+        options.disable_wal(self.is_unsettled());
         Ok(self.db.write_opt(batch, &options)?)
     }
 

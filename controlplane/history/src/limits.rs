@@ -20,8 +20,10 @@ pub const ANSWER_BYTES_MAX: usize = 8 << 20;
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes in one write of an import.
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
-/// A write of this size shows a burst, whose writes skip the database's log.
-pub const UNLOGGED_BATCH_BYTES: usize = 64 << 10;
+/// A burst is a row of writes of at least this size.
+pub const BURST_BATCH_BYTES: usize = 64 << 10;
+/// What a burst writes before its writes skip the database's log: more than a server's start does.
+pub const BURST_LOGGED_BYTES: usize = 1 << 20;
 /// One of the database's two write buffers.
 pub const WRITE_BUFFER_BYTES: usize = 3 << 20;
 /// Its cache of blocks, indexes included.

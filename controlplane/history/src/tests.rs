@@ -250,8 +250,8 @@ fn a_crash_in_a_burst_takes_its_end_whole_and_nothing_once_it_has_settled() {
         let left = open(copy.path(), ROOMY);
         (left.summary(0).unwrap().revision, at(&left, "maps", 9).len())
     };
-    put(&history, &id("maps", "a", "small"), 1, Some("x"));
-    put(&history, &id("maps", "a", "large"), 2, Some(&"x".repeat(limits::UNLOGGED_BATCH_BYTES)));
+    put(&history, &id("maps", "a", "first"), 1, Some(&"x".repeat(limits::BURST_BATCH_BYTES)));
+    put(&history, &id("maps", "a", "large"), 2, Some(&"x".repeat(limits::BURST_LOGGED_BYTES)));
     put(&history, &id("maps", "a", "later"), 3, Some("x"));
     assert_eq!(after_a_crash(), (1, 1));
     history.settle().unwrap();

@@ -221,6 +221,22 @@ def test_bad_input_is_named(api):
     assert refused(api.get, "/history/changes", resource="nothing").code == 404
 
 
+def test_a_quotas_charge_has_the_time_of_its_write(api):
+    counts = {"configmaps": "9"}
+    api.resourcequotas.create({"metadata": {"name": "q"}, "spec": {"hard": counts}})
+    api.resourcequotas.patch("q/status", {"status": {"hard": counts, "used": {"configmaps": "0"}}})
+
+    def charged():
+        api.configmaps.create({"metadata": {"generateName": "m-"}})
+        answered = now(api)
+        return api.resourcequotas.get("q")["status"]["used"] != {"configmaps": "0"} and answered
+
+    answered = eventually(charged)
+    charge, created = changes(api, namespace=api.namespace)[-2:]
+    assert (charge["user"], charge["subresource"]) == ("system:apiserver", "status")
+    assert charge["time"] <= created["time"] <= answered
+
+
 def test_a_crash_loses_nothing_and_a_gap_is_a_gap(servers):
     store = servers.store()
     flag = f"--history-dir={servers.directory}/history"

@@ -59,6 +59,15 @@ pub struct Filters {
     pub shutdown: Shutdown,
 }
 
+/// HTTP/2 has the host in the URI, not in a header.
+fn fill_in_host(parts: &mut http::request::Parts) {
+    if let Some(authority) = parts.uri.authority()
+        && let Ok(host) = header::HeaderValue::from_str(authority.as_str())
+    {
+        parts.headers.entry(header::HOST).or_insert(host);
+    }
+}
+
 impl Filters {
     /// Answers one request of a connection.
     pub async fn serve(
@@ -73,12 +82,7 @@ impl Filters {
         let accept = parts.headers.get(header::ACCEPT).cloned();
         let takes_gzip = compress::accepts_gzip(&parts.headers);
         let warnings = Warnings::default();
-        // HTTP/2 has the host elsewhere.
-        if let Some(authority) = parts.uri.authority()
-            && let Ok(host) = header::HeaderValue::from_str(authority.as_str())
-        {
-            parts.headers.entry(header::HOST).or_insert(host);
-        }
+        fill_in_host(&mut parts);
         let asked = self.audit.as_ref().map(|_| {
             let id = audit_id.to_str().unwrap_or_default();
             Asked::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())

@@ -21,6 +21,17 @@ pub(crate) fn on_behalf<F: Future>(
     AUTHOR.scope(author, work)
 }
 
+/// The API server as the author of updates of a status, if this task's writes are noted. A write
+/// without a note gets the time of its recording, and so do those that follow it in its namespace.
+pub(crate) fn own_status_update() -> Option<Author> {
+    AUTHOR.try_with(Option::is_some).unwrap_or_default().then(|| Author {
+        user: crate::loopback::USER.to_owned(),
+        verb: "update".to_owned(),
+        subresource: "status".to_owned(),
+        ..Author::default()
+    })
+}
+
 /// The note for a write that this task makes now.
 pub(super) fn note() -> Option<Vec<u8>> {
     let encoded = |author: &Option<Author>| {

@@ -19,7 +19,7 @@ mod record;
 mod tests;
 mod watch;
 
-pub(crate) use author::{AUTHOR_KEY, on_behalf};
+pub(crate) use author::{AUTHOR_KEY, on_behalf, own_status_update};
 pub use client::{Cas, Client, Page};
 pub(crate) use compactor::{FIRST, is_new};
 pub use compactor::{history, run_compactor};

@@ -110,6 +110,14 @@ async fn a_list_that_is_cut_short_or_a_version_that_is_gone_begins_anew() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_line_that_is_no_event_only_ends_its_watch() {
+    let mut answers = vec![list(&[])];
+    answers.extend(["{}\n", "{\"type\":\"ADDED\"}\n", "<html>\n"].map(String::from));
+    answers.push(event("ADDED", pod("p", "11", GOOD)));
+    assert_eq!(told(server(answers).0).await, ["Init", "InitDone", r#"Apply("p")"#]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_object_is_followed_through_its_absence() {
     let changes = event("DELETED", pod("p", "11", GOOD)) + &event("ERROR", json!({"code": 410}));
     let (api, _) = server(vec![list(&[pod("p", "1", GOOD)]), changes, list(&[])]);

@@ -252,5 +252,8 @@ fn split(line: &str) -> serde_json::Result<(&str, &str)> {
         return Ok(parts);
     }
     let parts = members(line)?;
-    Ok((member(&parts, "type").trim_matches('"'), member(&parts, "object")))
+    match member(&parts, "object") {
+        "null" => Err(serde::de::Error::missing_field("object")),
+        object => Ok((member(&parts, "type").trim_matches('"'), object)),
+    }
 }

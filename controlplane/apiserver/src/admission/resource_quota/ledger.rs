@@ -16,6 +16,7 @@ use super::super::{ObjectAt, Objects, Swapped};
 use super::view::{Book, Quotas};
 use crate::limits::QUOTA_TRIES_MAX;
 use crate::status::ApiError;
+use crate::storage::{on_behalf, own_status_update};
 
 /// What a request is charged for.
 pub(super) struct Asked {
@@ -78,12 +79,13 @@ impl Ledger {
         let (answer, mine) = oneshot::channel();
         line.waiting.lock().push(Waiter { asked, answer });
         let (writer, namespace) = (self.writer.clone(), namespace.to_owned());
+        let author = own_status_update();
         // Others may depend on this write: it goes on if the client of this request leaves.
         tasks::detach("quota", async move {
             let _turn = line.turn.lock().await;
             let waiting = std::mem::take(&mut *line.waiting.lock());
             if !waiting.is_empty() {
-                writer.serve(&namespace, waiting).await;
+                on_behalf(author, writer.serve(&namespace, waiting)).await;
             }
         });
         let ended = |_| Err(Refused::Error(ApiError::internal("resource quota evaluation ended")));
