@@ -28,7 +28,11 @@ pub fn items(array: &str) -> Result<Vec<&str>> {
 /// Decodes a tree by way of its text. `serde_json::from_value` would add a second decoder of `K` to the
 /// program, which for a pod is a third of a megabyte.
 pub fn decode<K: DeserializeOwned>(value: &Value) -> Result<K> {
-    serde_json::from_str(&value.to_string())
+    serde_json::from_str(&value.to_string()).map_err(|error| {
+        // The position is in a text that nobody has seen.
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        Error::custom(error.to_string().trim_end_matches(&position))
+    })
 }
 
 fn parts<'a, T>(
@@ -69,6 +73,13 @@ mod tests {
         assert_eq!(items(member(&found, "a")).unwrap(), ["1", r#"{"b":"]\"}"}"#]);
         assert!(items(member(&found, "none")).unwrap().is_empty());
         assert!(members("{}").unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_tree_that_cannot_be_decoded_has_the_error_of_serde_json_for_trees() {
+        let tree = serde_json::json!([1, "two"]);
+        let expected = serde_json::from_value::<Vec<u8>>(tree.clone()).unwrap_err();
+        assert_eq!(decode::<Vec<u8>>(&tree).unwrap_err().to_string(), expected.to_string());
     }
 
     #[test]
