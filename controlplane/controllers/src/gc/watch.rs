@@ -1,8 +1,9 @@
 //! Watches all kinds there are, as they come and go, and feeds the graph.
 //!
-//! Owns: one watch a kind, of metadata only; pods come from the shared cache. Must not know: what is decided. After a relist, objects of
-//! the kind that were not listed are gone, and are taken out of the graph. A kind that cannot be listed
-//! holds the others up for a while only: what is deleted is decided on live reads, not on the graph.
+//! Owns: one watch a kind, of metadata only; pods come from the shared cache. Must not know: what is
+//! decided. After a relist, objects of the kind that were not listed are gone, and are taken out of the
+//! graph. A kind that cannot be listed holds the others up for a while only: what is deleted is decided
+//! on live reads, not on the graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,9 +4,8 @@
 //! newcomer's trap: a pod with the finalizer has not been counted for good yet.
 
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::core::v1::{
-    Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodTemplateSpec,
+    Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kijabi_client::pod_view::PodView;

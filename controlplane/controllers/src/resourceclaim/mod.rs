@@ -21,14 +21,14 @@ use crate::{Context, limits, worker};
 /// An item of the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
-    PodView(Key),
+    Pod(Key),
     Claim(Key),
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::PodView(key) => write!(f, "pod:{key}"),
+            Self::Pod(key) => write!(f, "pod:{key}"),
             Self::Claim(key) => write!(f, "claim:{key}"),
         }
     }
@@ -62,7 +62,7 @@ pub(crate) fn start(context: &Context) {
     let (to, all) = (queue.clone(), claims.clone());
     pods.subscribe(move |change| {
         if change.latest().resource_claims().next().is_some() {
-            to.add(Work::PodView(Key::of(&**change.latest())));
+            to.add(Work::Pod(Key::of(&**change.latest())));
         }
         let uid = change.old.as_ref().and_then(|pod| pod.metadata.uid.as_deref());
         for claim in all.indexed("pod", uid.unwrap_or_default()) {
@@ -72,7 +72,7 @@ pub(crate) fn start(context: &Context) {
     let (to, all) = (queue.clone(), pods.clone());
     let enqueue_users = move |key: &Key| {
         for pod in all.indexed("resourceclaim", &key.to_string()) {
-            to.add(Work::PodView(Key::of(&*pod)));
+            to.add(Work::Pod(Key::of(&*pod)));
         }
     };
     let (to, enqueue) = (queue.clone(), enqueue_users.clone());

@@ -34,7 +34,7 @@ impl Reconcile for ResourceClaims {
 
     async fn reconcile(&self, work: &Work) -> Result<Option<Duration>, Error> {
         match work {
-            Work::PodView(key) => self.sync_pod(key).await?,
+            Work::Pod(key) => self.sync_pod(key).await?,
             Work::Claim(key) => ignore_not_found(self.sync_claim(key).await)?,
         }
         Ok(None)

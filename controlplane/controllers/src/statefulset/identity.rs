@@ -3,8 +3,7 @@
 //! Owns: making a pod of a number, and reading the number back. Must not know: when pods are made.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kijabi_client::pod_view::PodView;
 use serde_json::{Value, json};
 
