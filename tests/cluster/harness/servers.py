@@ -10,6 +10,7 @@ import ssl
 import subprocess
 import tempfile
 import threading
+import time
 from pathlib import Path
 
 from .api import Api
@@ -148,6 +149,11 @@ class Servers(contextlib.ExitStack):
         threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
         self.callback(server.shutdown)
         return server.server_address[1]
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process, from the clock that `clock_getcpuclockid` would name."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def stop(process):

@@ -6,7 +6,6 @@ that the machine's changing speed affects both alike.
 
 import argparse
 import statistics
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 from harness import container, pod
 from harness.api import PATCH_TYPES
 from harness.bulk import Connections
-from harness.servers import Servers
+from harness.servers import Servers, cpu_seconds
 
 CONNECTIONS = 8
 TURN = 500
@@ -51,7 +50,7 @@ class Side:
     def cpu_us(self) -> float:
         """Of the API server and the store, once the history has all that was written."""
         self.api.request("GET", "/history/changes?limit=1&namespace=none", check=False)
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids) * 1e6
+        return sum(map(cpu_seconds, self.pids)) * 1e6
 
     def rss_mb(self) -> float:
         return int(Path(f"/proc/{self.pids[0]}/status").read_text().split("VmRSS:")[1].split()[0]) / 1024

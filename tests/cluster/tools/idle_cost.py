@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 from harness.machines import Lan
+from harness.servers import cpu_seconds
 from life.cluster import Cluster
 
 
@@ -26,10 +27,10 @@ def main() -> None:
             cluster.join(cluster.new_machine(), as_master=True)
         pids = {machine.name: machine.pid() for machine in cluster.masters}
         time.sleep(arguments.settle)
-        before = {name: time.clock_gettime(~pid << 3 | 2) for name, pid in pids.items()}
+        before = {name: cpu_seconds(pid) for name, pid in pids.items()}
         time.sleep(arguments.seconds)
         for name, pid in pids.items():
-            share = (time.clock_gettime(~pid << 3 | 2) - before[name]) / arguments.seconds
+            share = (cpu_seconds(pid) - before[name]) / arguments.seconds
             memory = f"{status(pid, 'VmRSS'):.0f} MB resident, {status(pid, 'RssAnon'):.0f} of it anonymous"
             print(f"{name}: {memory}, {share:.2%} of a core")
 

@@ -7,14 +7,13 @@ DIR holds `etcd` and `benchmark` (tools/benchmark of etcd's repository). The two
 import argparse
 import re
 import statistics
-import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
 from harness import eventually
 from harness.lab import run
-from harness.servers import Servers
+from harness.servers import Servers, cpu_seconds
 
 MANY = ["--conns=100", "--clients=1000"]
 # Keys after which the memory is read.
@@ -37,7 +36,7 @@ class Store:
         return self.rate(*clients, "put", f"--total={count}", *keys)
 
     def cpu_us(self) -> float:
-        return sum(time.clock_gettime(~it.pid << 3 | 2) for it in self.processes.values()) * 1e6
+        return sum(cpu_seconds(it.pid) for it in self.processes.values()) * 1e6
 
     def rss_mib(self) -> float:
         texts = [Path(f"/proc/{it.pid}/status").read_text() for it in self.processes.values()]
