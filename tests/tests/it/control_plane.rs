@@ -99,6 +99,8 @@ fn nothing_is_held_of_namespaces_and_pods_that_are_gone() {
     // The last of the controllers' accounts.
     let account = "get serviceaccount -n kube-system volumeattributesclass-protection-controller";
     kubectl.until(60, account, |_| true);
+    let defaults = "get serviceaccounts -A --no-headers --field-selector=metadata.name=default";
+    kubectl.until(30, defaults, |out| out.lines().count() == 4);
     let settled = "get configmaps -A --no-headers";
     kubectl.until(30, settled, |out| out.matches("kube-root-ca.crt").count() == 4);
     let limit = Duration::from_secs(60);
