@@ -1,10 +1,12 @@
 """A cluster's life, drawn from a seed: its first machines, the steps, and every choice within them."""
 
+import functools
 import os
 import random
 import shutil
 import tempfile
 
+from harness import eventually
 from harness.machines import Lan
 
 from . import checks, damage, recoveries, steps
@@ -36,6 +38,8 @@ STEPS = {
 }
 LENGTH = 4
 OLDER = "KIJABI_OLDER_BINARY"
+# An older program does not read `agent/images`.
+IMPORT_IMAGE = "cd $KIJABI_DATA/agent && ctr -a containerd/c.sock -n k8s.io images import images/busybox.tar"
 
 
 def draw(seed, length=LENGTH):
@@ -65,6 +69,9 @@ def run(cluster, seed, names):
     cluster.found()
     for as_master in [True] * (masters - 1) + [False] * workers:
         cluster.join(cluster.new_machine(), as_master)
+    if cluster.program:
+        for machine in cluster.machines:
+            eventually(functools.partial(machine.run, IMPORT_IMAGE), f"the image on {machine}")
     checks.check(cluster)
     for number, name in enumerate(names):
         cluster.say(f"-- {name}")
