@@ -29,20 +29,26 @@ pub struct ObjectId {
 impl ObjectId {
     /// What all keys of this object begin with.
     pub(crate) fn prefix(&self) -> Vec<u8> {
-        objects(&[&self.resource, &self.namespace, &self.name])
+        self.key(b"")
+    }
+
+    fn key(&self, rest: &[u8]) -> Vec<u8> {
+        let [resource, namespace, name] =
+            [&self.resource, &self.namespace, &self.name].map(String::as_bytes);
+        [OBJECTS, resource, b"\0", namespace, b"\0", name, b"\0", rest].concat()
     }
 
     pub(crate) fn head(&self) -> Vec<u8> {
-        [&self.prefix()[..], b"\xff"].concat()
+        self.key(b"\xff")
     }
 
     /// The first key after all of this object's.
     pub(crate) fn end(&self) -> Vec<u8> {
-        [&self.prefix()[..], b"\xff\xff"].concat()
+        self.key(b"\xff\xff")
     }
 
     pub(crate) fn record(&self, at: Position) -> Vec<u8> {
-        [&self.prefix()[..], &at.bytes()].concat()
+        self.key(&at.bytes())
     }
 
     pub(crate) fn index(&self, at: Position) -> Vec<u8> {

@@ -6,6 +6,7 @@
 //! nothing and is ended when the window has moved past what it was told of.
 
 mod demand;
+mod earlier;
 mod entry;
 mod feed;
 mod frames;
@@ -26,6 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
+pub(crate) use earlier::EarlierPage;
 pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
 pub use pending::PendingWrite;

@@ -114,6 +114,8 @@ pub(super) struct State {
     by_node: NodeIndex,
     /// Objects that are there but cannot be read, and why.
     unreadable: BTreeMap<Box<str>, StoreError>,
+    /// When such an object was last replaced or removed.
+    readable_since: Revision,
     window: VecDeque<Arc<Event>>,
     window_bytes: usize,
     framed: Framed,
@@ -143,7 +145,9 @@ impl State {
     /// Takes changes in, and that all changes up to `revision` have been.
     pub(super) fn apply(&mut self, arrivals: Vec<Arrival>, revision: Revision) {
         for Arrival { revision, place, now } in arrivals {
-            self.unreadable.remove(&place);
+            if self.unreadable.remove(&place).is_some() {
+                self.readable_since = revision;
+            }
             let now = match now {
                 Ok(now) => now,
                 Err(error) => {
@@ -212,6 +216,12 @@ impl State {
     pub(super) fn after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
         let start = self.window.partition_point(|event| event.revision <= cursor);
         self.window.range(start..)
+    }
+
+    /// All objects, if the window tells how each of them differs from what was there `at` a revision.
+    pub(super) fn rewindable_to(&self, at: Revision) -> Option<&BTreeMap<Box<str>, Arc<Entry>>> {
+        let known = self.floor.max(self.readable_since)..=self.revision;
+        (self.unreadable.is_empty() && known.contains(&at)).then_some(&self.objects)
     }
 
     /// All objects that can be read, with their places.

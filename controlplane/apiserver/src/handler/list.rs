@@ -1,8 +1,8 @@
-//! LIST: from the cache, or from the store for an exact old version.
+//! LIST: from the cache, or from the store for a version that the cache no longer knows.
 //!
 //! Owns: what `resourceVersion`, `limit` and `continue` mean together. Must not know: output forms.
 //! A newcomer's trap: a page's token carries the revision of the first page; the later pages are
-//! read from the store at that revision, whatever the cache has become.
+//! of that revision, whatever the cache has become, and expire when the store compacts it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::options::{ListOptions, Match};
 use super::{Call, Handlers, converted_fields};
-use crate::cache::{Entry, Selection, WatchCache};
+use crate::cache::{EarlierPage, Entry, Selection, WatchCache};
 use crate::exchange::Response;
 use crate::negotiate::{ListMeta, ListWriter};
 use crate::status::ApiError;
@@ -151,7 +151,7 @@ fn read_token(text: &str) -> Result<Token, ApiError> {
     Ok(token)
 }
 
-/// A list that is read from the store.
+/// A list that the store may have to answer.
 struct StoreList<'a> {
     client: &'a Client,
     cache: &'a WatchCache,
@@ -204,6 +204,13 @@ impl StoreList<'_> {
         let range =
             crate::storage::KeyRange::resource(self.cache.kind().storage_prefix, namespace)?;
         let limit = if self.options.limit == 0 { usize::MAX } else { self.options.limit };
+        if let Some(at) = at.filter(|at| *at > Revision(0))
+            && let Some(EarlierPage { entries, behind }) =
+                self.cache.page_at(at, &self.options.selection, start, limit)
+        {
+            self.client.check_kept(&range, at).await?;
+            return Ok(self.cut(entries, at, behind as i64));
+        }
         let mut pages =
             Pages::new(self.client, &range).starting_at(range.key_at(start)).at(at).wanting(limit);
         let (mut revision, mut entries) = (at.unwrap_or_default(), Vec::new());
@@ -220,11 +227,14 @@ impl StoreList<'_> {
                 }
             }
         }
-        Ok(Page { entries, meta: ListMeta { revision, ..ListMeta::default() } })
+        Ok(self.cut(entries, revision, 0))
     }
 
-    /// A full page with more behind it.
+    /// A page with so many objects behind it.
     fn cut(&self, entries: Vec<Arc<Entry>>, revision: Revision, behind: i64) -> Page {
+        if behind == 0 {
+            return Page { entries, meta: ListMeta { revision, ..ListMeta::default() } };
+        }
         let unfiltered = self.options.is_unfiltered();
         let next = entries
             .last()

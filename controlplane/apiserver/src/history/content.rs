@@ -50,7 +50,7 @@ pub(super) struct AsStored {
 
 impl Content for AsStored {
     fn seal(&self, id: &ObjectId, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
-        self.client.seal(&key_of(id), bytes).map_err(|error| Error::Seal(error.to_string()))
+        self.client.seal(|| key_of(id), bytes).map_err(|error| Error::Seal(error.to_string()))
     }
 
     fn open(&self, id: &ObjectId, bytes: Vec<u8>) -> Option<Vec<u8>> {

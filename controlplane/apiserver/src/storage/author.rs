@@ -35,9 +35,11 @@ pub(crate) fn own_status_update() -> Option<Author> {
 /// The note for a write that this task makes now.
 pub(super) fn note() -> Option<Vec<u8>> {
     let encoded = |author: &Option<Author>| {
-        let mut note = author.as_ref()?.encode_to_vec();
+        let (author, now) =
+            (author.as_ref()?, Author { time: clock::wall_ms(), ..Author::default() });
+        let mut note = Vec::with_capacity(author.encoded_len() + now.encoded_len());
         // Messages that follow each other are read as one.
-        note.extend(Author { time: clock::wall_ms(), ..Author::default() }.encode_to_vec());
+        author.encode(&mut note).and_then(|()| now.encode(&mut note)).ok()?;
         Some(note)
     };
     AUTHOR.try_with(encoded).ok().flatten()

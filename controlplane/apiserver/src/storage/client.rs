@@ -159,9 +159,13 @@ impl Client {
     }
 
     /// `value` as the store would have it at `key`.
-    pub(crate) fn seal(&self, key: &[u8], value: Vec<u8>) -> Result<Vec<u8>, StoreError> {
+    pub(crate) fn seal(
+        &self,
+        key: impl FnOnce() -> Bytes,
+        value: Vec<u8>,
+    ) -> Result<Vec<u8>, StoreError> {
         match &self.encryption {
-            Some(encryption) => encryption.seal(key, value),
+            Some(encryption) => encryption.seal(&key(), value),
             None => Ok(value),
         }
     }
@@ -206,6 +210,16 @@ impl Client {
     pub async fn current_revision(&self, range_of: &KeyRange) -> Result<Revision, StoreError> {
         let request = RangeRequest { key: range_of.probe(), limit: 1, ..range() };
         Ok(self.range(request).await?.revision)
+    }
+
+    /// An error unless the store can still be read `at` this revision.
+    pub(crate) async fn check_kept(
+        &self,
+        within: &KeyRange,
+        at: Revision,
+    ) -> Result<(), StoreError> {
+        let request = RangeRequest { key: within.probe(), revision: at.0, ..range() };
+        self.range(request).await.map(drop)
     }
 
     /// The revision of the last write of an object that is still there; dear, for the store sorts.
@@ -267,7 +281,7 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
-        let value = self.seal(&key.bytes(), value)?;
+        let value = self.seal(|| key.bytes(), value)?;
         let put = PutRequest {
             key: self.outer(key.bytes()),
             value: value.into(),

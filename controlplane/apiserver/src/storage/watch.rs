@@ -154,9 +154,10 @@ fn canceled(response: &WatchResponse) -> StoreError {
 fn change(client: &Client, event: Event) -> Result<KeyEvent, StoreError> {
     let removed = event.r#type() == EventType::Delete;
     let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
-    Ok(KeyEvent {
-        revision: Revision(kv.mod_revision),
-        key: client.inner(&kv.key),
-        now: (!removed).then(|| client.record(kv)),
-    })
+    let revision = Revision(kv.mod_revision);
+    if removed {
+        return Ok(KeyEvent { revision, key: client.inner(&kv.key), now: None });
+    }
+    let now = client.record(kv);
+    Ok(KeyEvent { revision, key: now.key.clone(), now: Some(now) })
 }
