@@ -69,6 +69,8 @@ pub(crate) async fn run(
             wait_for_server(server, &client).await?;
         }
         ready.trigger();
+        // The cluster is handed over before the controllers take the processor.
+        tokio::task::yield_now().await;
         start_controllers(controllers, client.clone(), server.pki(), &mut roles);
         roles.first_end().await
     };

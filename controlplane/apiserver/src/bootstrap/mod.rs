@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, join_all, pending};
 use kijabi_common::tasks::Shutdown;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::peers::Peers;
 use self::servers::Servers;
@@ -133,23 +134,26 @@ impl Bootstrap {
         peers: &mut Peers,
         servers: Option<&mut Servers>,
     ) -> Result<(), NotYet> {
-        // Before the first wait for the store, which may still be opening its files.
-        let wanted =
-            (!progress.has_policy).then(|| policy::wanted(self.defaults != ClusterDefaults::Never));
-        let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name))).await;
+        let with_extras = self.defaults != ClusterDefaults::Never;
+        let plan = (!progress.has_policy).then(|| policy::plan(&self.client, with_extras));
+        let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name)));
+        let (plan, namespaces) = tokio::join!(OptionFuture::from(plan), namespaces);
         namespaces.into_iter().collect::<Result<(), _>>()?;
         let service = service::ensure(&self.client, self.service_address, self.port);
-        let (policy, service) = tokio::join!(self.ensure_policy(wanted), service);
+        let needed = async { tokio::join!(self.ensure_policy(plan), service) };
+        // It goes on meanwhile, and is waited for below.
+        let lease = peers.renew(&self.client).shared();
+        let (policy, service) = tokio::select! {
+            both = needed => both,
+            never = lease.clone().then(|_| pending()) => never,
+        };
         progress.has_policy = policy.is_ok();
         policy.and(service)?;
         // These writes pass admission at every start. A dead webhook must not keep the server unready,
         // or the webhook's own pod could never come back.
         let mut upkeep = std::pin::pin!(async {
-            let (defaults, lease, endpoints) = tokio::join!(
-                self.ensure_defaults(progress),
-                peers.renew(&self.client),
-                self.advertise(servers)
-            );
+            let (defaults, lease, endpoints) =
+                tokio::join!(self.ensure_defaults(progress), lease, self.advertise(servers));
             defaults.and(lease).map_err(NotYet::from).and(endpoints)
         });
         let early = tokio::time::timeout(UPKEEP_WAIT, upkeep.as_mut()).await;
@@ -167,9 +171,12 @@ impl Bootstrap {
         self.client.ensure("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await
     }
 
-    async fn ensure_policy(&self, wanted: Option<Vec<Value>>) -> Result<(), Refused> {
-        let Some(wanted) = wanted else { return Ok(()) };
-        let policy = policy::reconcile(&self.client, wanted);
+    async fn ensure_policy(
+        &self,
+        plan: Option<Result<policy::Plan, Refused>>,
+    ) -> Result<(), Refused> {
+        let Some(plan) = plan.transpose()? else { return Ok(()) };
+        let policy = policy::reconcile(&self.client, plan);
         let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
         policy.and(priorities)
     }

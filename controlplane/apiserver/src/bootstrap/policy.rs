@@ -23,15 +23,16 @@ enum ReconcileStep {
     Recreate,
 }
 
-/// The objects of the policy; those that Kubernetes does not have only `with_extras`.
-pub(super) fn wanted(with_extras: bool) -> Vec<Value> {
-    let mut objects = defaults::objects();
-    objects.retain(|object| with_extras || !defaults::is_extra(object));
-    objects
-}
+/// The steps that bring the policy in line, each with the object as it is wanted.
+#[derive(Debug)]
+pub(super) struct Plan(Vec<(ReconcileStep, Value)>);
 
-/// Brings the objects in line.
-pub(super) async fn reconcile(client: &Loopback, wanted: Vec<Value>) -> Result<(), Refused> {
+/// Compares the policy with what is there. Objects that Kubernetes does not have count only
+/// `with_extras`.
+pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, Refused> {
+    // Before the first wait for the store, which may still be opening its files.
+    let mut wanted = defaults::objects();
+    wanted.retain(|object| with_extras || !defaults::is_extra(object));
     let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
         .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
     let present = try_join_all(paths.iter().map(|path| client.list(path))).await?;
@@ -39,8 +40,13 @@ pub(super) async fn reconcile(client: &Loopback, wanted: Vec<Value>) -> Result<(
         let there = present.iter().flatten().find(|one| is_at(one, &wanted));
         Some((step(there, &wanted)?, wanted))
     });
+    Ok(Plan(steps.collect()))
+}
+
+/// Carries the plan out.
+pub(super) async fn reconcile(client: &Loopback, Plan(steps): Plan) -> Result<(), Refused> {
     // All at once, each a task: they use all cores, and the store syncs once for what comes together.
-    let writes = stream::iter(steps.collect::<Vec<_>>()).map(|(step, wanted)| {
+    let writes = stream::iter(steps).map(|(step, wanted)| {
         let client = client.clone();
         let write = async move { carry_out(&client, &wanted, step).await };
         AbortOnDropHandle::new(tasks::detach("bootstrap-write", write))

@@ -296,6 +296,7 @@ impl Metrics {
     pub(crate) fn render(&self) -> Vec<u8> {
         self.invariant_violations.set(kijabi_base::invariant::violations() as i64);
         self.process.refresh();
+        self.rpc.complete();
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
             tracing::error!(%error, "metrics cannot be encoded");

@@ -5,7 +5,7 @@
 //! finds its counters by one look in a table, without waiting for others.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kijabi_base::clock::{self, Instant};
 use parking_lot::RwLock;
@@ -68,11 +68,20 @@ pub(crate) struct MethodMetrics {
     started: IntCounter,
     received: IntCounter,
     sent: IntCounter,
-    handled: Vec<IntCounter>,
+    handled: Handled,
     seconds: Option<Histogram>,
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
     streams: bool,
+}
+
+/// The counters of an RPC's ends, by code. Made when first needed: for all RPCs they would be a
+/// tenth of a member's start.
+#[derive(Debug)]
+struct Handled {
+    family: IntCounterVec,
+    rpc: Rpc,
+    by_code: OnceLock<Vec<IntCounter>>,
 }
 
 /// A call that runs. If it is dropped before it has ended, its client has gone.
@@ -116,13 +125,15 @@ impl RpcMetrics {
         let mut methods = HashMap::new();
         for rpc in rpcs {
             let labels = [rpc.kind(), rpc.service.as_str(), rpc.method.as_str()];
-            let with_code =
-                |code: &&str| handled.with_label_values(&[labels[0], labels[1], labels[2], code]);
             let metrics = MethodMetrics {
                 started: started.with_label_values(&labels),
                 received: received.with_label_values(&labels),
                 sent: sent.with_label_values(&labels),
-                handled: CODES.iter().map(with_code).collect(),
+                handled: Handled {
+                    family: handled.clone(),
+                    rpc: rpc.clone(),
+                    by_code: OnceLock::new(),
+                },
                 seconds: seconds.as_ref().map(|seconds| seconds.with_label_values(&labels)),
                 received_bytes: received_bytes.clone(),
                 sent_bytes: sent_bytes.clone(),
@@ -137,6 +148,13 @@ impl RpcMetrics {
             &["type", "client_api_version"],
         );
         Self { methods, client_requests, versions: RwLock::default() }
+    }
+
+    /// Creates the series of RPCs that nobody has called yet.
+    pub(super) fn complete(&self) {
+        for method in self.methods.values() {
+            method.handled.by_code();
+        }
     }
 
     /// A call of `path` begins; `None` if there is no such RPC.
@@ -177,6 +195,17 @@ impl Rpc {
     }
 }
 
+// === impl Handled ===
+
+impl Handled {
+    fn by_code(&self) -> &[IntCounter] {
+        let Self { family, rpc, by_code } = self;
+        let of =
+            |code: &&str| family.with_label_values(&[rpc.kind(), &rpc.service, &rpc.method, code]);
+        by_code.get_or_init(|| CODES.iter().map(of).collect())
+    }
+}
+
 // === impl MethodMetrics ===
 
 impl MethodMetrics {
@@ -206,7 +235,7 @@ impl Call {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
-        if let Some(handled) = self.method.handled.get(code as usize) {
+        if let Some(handled) = self.method.handled.by_code().get(code as usize) {
             handled.inc();
         }
         if let (Some(seconds), Some(started)) = (&self.method.seconds, self.started) {
