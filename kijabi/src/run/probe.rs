@@ -71,7 +71,9 @@ impl Probe {
                 return Health::Gone;
             }
         };
-        let request = http::Request::get("/readyz").body(Vec::new()).expect("a path is a URI");
+        // `etcd-readiness` makes the same read of the store.
+        let request = http::Request::get("/readyz?exclude=etcd").body(Vec::new());
+        let request = request.expect("a path is a URI");
         match client.request_text(request).await {
             Ok(_) => Health::Ready,
             Err(kube::Error::Api(_)) => Health::Alive,
