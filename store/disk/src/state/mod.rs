@@ -81,7 +81,7 @@ impl State {
     }
 
     fn open_as(path: &Path, read_only: bool) -> Result<Self, StateError> {
-        let options = database_options().map_err(failed)?;
+        let options = database_options();
         let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
         let families = FAMILIES
             .into_iter()

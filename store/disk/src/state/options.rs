@@ -1,12 +1,12 @@
 //! How RocksDB is set up for the state.
 
 use kijabi_base::limits;
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Env, Options};
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Options};
 
 /// Bytes of a file that have not begun their way to the disk.
 const SYNC_BYTES: u64 = 1 << 20;
 
-pub(super) fn database_options() -> Result<Options, rocksdb::Error> {
+pub(super) fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -23,11 +23,7 @@ pub(super) fn database_options() -> Result<Options, rocksdb::Error> {
     options.set_stats_dump_period_sec(0);
     options.set_max_open_files(512);
     options.set_paranoid_checks(true);
-    // Compactions, which wait for nobody, leave the processor to those for whom somebody waits.
-    let mut env = Env::new()?;
-    env.lower_thread_pool_cpu_priority();
-    options.set_env(&env);
-    Ok(options)
+    options
 }
 
 pub(super) fn family_options(cache: &Cache) -> Options {
@@ -41,6 +37,8 @@ pub(super) fn family_options(cache: &Cache) -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(3);
+    // Deletions make each new file overlap the whole first level, which is then rewritten for it.
+    options.set_max_bytes_for_level_base(4 * limits::STATE_WRITE_BUFFER_BYTES as u64);
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }

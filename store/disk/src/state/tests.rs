@@ -20,6 +20,25 @@ fn scanned(state: &State, from: &str, to: Option<&str>) -> Vec<String> {
     keys
 }
 
+/// Writes wait for compactions that fall behind, as those of a lower priority do on a busy machine.
+#[test]
+fn compactions_run_at_the_priority_of_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open(folder.path()).unwrap();
+    for value in ["1", "2"] {
+        state.write(&batch(&[("a", value)])).unwrap();
+        state.flush().unwrap();
+    }
+    state.compact_files();
+    let niceness = |thread: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+        stat.split_once("(rocksdb:low) ")?.1.split(' ').nth(16)?.parse::<i32>().ok()
+    };
+    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+    let lowest = threads.filter_map(niceness).max();
+    assert_eq!(lowest, Some(rustix::process::getpriority_process(None).unwrap()));
+}
+
 #[test]
 fn what_was_read_once_does_not_stay_in_memory() {
     let folder = tempfile::tempdir().unwrap();
