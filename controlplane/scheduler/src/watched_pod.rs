@@ -145,7 +145,10 @@ impl WatchedPod {
         let name = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
         let profile = config.profiles.get(name.unwrap_or(DEFAULT_NAME)).cloned();
         let is_ours = profile.is_some();
-        let info = PodInfo::compile_for(&pod, profile.unwrap_or_else(Profile::standard));
+        let mut info = PodInfo::compile_for(&pod, profile.unwrap_or_else(Profile::standard));
+        if info.node_name.is_some() {
+            forget_choice_of_node(Arc::make_mut(&mut info));
+        }
         let is_needed = info.node_name.is_none() || !config.extenders.is_empty();
         let whole = is_needed.then(|| Arc::new(without_managed_fields(pod)));
         Ok(Self { metadata, info, whole, is_ours, is_over, demands })
@@ -168,6 +171,12 @@ impl WatchedPod {
     }
 }
 
+/// Drops what only matters while a node is chosen for the pod, a third of its memory.
+fn forget_choice_of_node(pod: &mut PodInfo) {
+    (pod.tolerations, pod.node_labels, pod.spreads) = Default::default();
+    (pod.required_nodes, pod.preferred_nodes) = Default::default();
+}
+
 fn without_managed_fields(mut pod: Pod) -> Pod {
     pod.metadata.managed_fields = None;
     pod
@@ -182,7 +191,7 @@ mod tests {
     fn pod(node: Option<&str>, status: Value) -> Value {
         json!({
             "metadata": {"namespace": "a", "name": "p", "uid": "1", "labels": {"app": "web"}},
-            "spec": {"nodeName": node, "containers": [{"name": "c"}]},
+            "spec": {"nodeName": node, "containers": [{"name": "c"}], "nodeSelector": {"a": "b"}},
             "status": status,
         })
     }
@@ -201,6 +210,7 @@ mod tests {
     fn only_a_pod_that_waits_is_kept_whole() {
         let (waiting, placed) = change(&pod(None, json!({})), &pod(Some("n"), json!({})));
         assert!(waiting.whole.is_some() && placed.whole.is_none());
+        assert_eq!([waiting.info.node_labels.len(), placed.info.node_labels.len()], [1, 0]);
         assert!(placed.matters_since(&waiting) && !placed.only_reports_since(&waiting));
     }
 
