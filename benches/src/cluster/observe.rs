@@ -167,8 +167,8 @@ pub(super) async fn open_watches(client: &Client) -> BTreeMap<String, u64> {
 }
 
 /// The highest 99th percentile among the kinds of calls for one object, and among those for lists.
-pub(super) async fn slowest_p99(client: &Client) -> [f64; 2] {
-    let metrics = get(client, "/metrics").await.unwrap_or_default();
+pub(super) async fn slowest_p99(client: &Client) -> Option<[f64; 2]> {
+    let metrics = get(client, "/metrics").await.ok()?;
     let mut kinds = BTreeMap::<_, Vec<(f64, f64)>>::new();
     for (mut labels, count) in series(&metrics, "apiserver_request_duration_seconds_bucket") {
         let bound = labels.remove("le").and_then(|it| it.parse().ok()).unwrap_or(f64::INFINITY);
@@ -184,7 +184,7 @@ pub(super) async fn slowest_p99(client: &Client) -> [f64; 2] {
         let slowest = &mut slowest[usize::from(labels.get("verb") == Some(&"LIST"))];
         *slowest = slowest.max(p99);
     }
-    slowest
+    Some(slowest)
 }
 
 /// The labels and the value of each series of this name.

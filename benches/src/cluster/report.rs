@@ -24,7 +24,7 @@ pub(super) struct Report {
     pub(super) open_watches: BTreeMap<String, u64>,
     /// Of the kinds of calls for one object, and of those for lists: the highest 99th percentile, as the
     /// upper bound of its bucket. Kubernetes' objectives are 1 s and 30 s.
-    pub(super) slowest_p99_s: [f64; 2],
+    pub(super) slowest_p99_s: Option<[f64; 2]>,
     /// Written by anybody to the block device of the data directory while the cluster was idle.
     pub(super) idle_device_bytes_per_s: f64,
 }
@@ -121,9 +121,12 @@ impl fmt::Display for Report {
             "created to Ready: p50 {:.2} s, p99 {:.2} s",
             rollout.startup_p50_s, rollout.startup_p99_s
         )?;
-        let [object, list] = self.slowest_p99_s;
-        writeln!(f, "API calls: p99 at most {object} s for an object, {list} s for a list")?;
-        writeln!(f, "open watches: {}", self.open_watches.values().sum::<u64>())?;
+        if let Some([object, list]) = self.slowest_p99_s {
+            writeln!(f, "API calls: p99 at most {object} s for an object, {list} s for a list")?;
+            writeln!(f, "open watches: {}", self.open_watches.values().sum::<u64>())?;
+        } else {
+            writeln!(f, "API calls and open watches: unknown, /metrics cannot be read")?;
+        }
         let relists = self.relists.map_or("unknown".to_owned(), |count| count.to_string());
         writeln!(
             f,

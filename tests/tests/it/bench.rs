@@ -13,7 +13,7 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
         process::succeed(
             Command::new(process::kijabi())
                 .args(["--log=warn", "bench", "compare", "--rounds=1", "--members=1"])
-                .args(["--storage=tmpfs", "--each=200ms", "--clients-max=8", "--keys-max=10000"])
+                .args(["--storage=tmpfs", "--each=1s", "--clients-max=8", "--keys-max=10000"])
                 .arg(format!("--only={only}"))
                 .arg(format!("--out={}", out.join(only).display())),
         );
