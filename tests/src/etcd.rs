@@ -1,6 +1,5 @@
 //! Members that speak the etcd API, ours and Debian's, and plain gRPC clients for them.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
+pub use kijabi_test_ports::free_port;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -143,15 +143,6 @@ fn debians() -> Command {
     let version = succeed(Command::new("etcd").arg("--version"));
     assert!(version.starts_with("etcd Version: 3.4"), "not Debian's etcd: {version}");
     Command::new("etcd")
-}
-
-/// A port that was free a moment ago: etcd takes no port 0.
-///
-/// # Panics
-/// If there is none.
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("bind a port");
-    listener.local_addr().expect("the port's number").port()
 }
 
 /// An open watch stream.

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -26,8 +25,7 @@ impl Registry {
         let folder = folder.join("registry");
         fs::create_dir_all(&folder).expect("make the registry's folder");
         // docker-registry cannot be given port 0: take a free port and hand it over.
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
-        let address = format!("127.0.0.1:{}", port.expect("a free port").port());
+        let address = format!("127.0.0.1:{}", kijabi_test_ports::free_port());
         let config = folder.join("config.yml");
         let text = format!(
             "version: 0.1\nlog: {{level: warn}}\nstorage:\n  filesystem: {{rootdirectory: {}}}\nhttp: {{addr: \"{address}\"}}\n",

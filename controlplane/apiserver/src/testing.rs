@@ -25,12 +25,7 @@ impl Etcd {
     /// Starts one and waits until it answers.
     pub(crate) async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let listener = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url =
-            |socket: &std::net::TcpListener| format!("http://{}", socket.local_addr().unwrap());
-        let (client, peer) = (listener(), listener());
-        let (endpoint, peer_url) = (url(&client), url(&peer));
-        drop((client, peer));
+        let (endpoint, peer_url) = (kijabi_test_ports::free_url(), kijabi_test_ports::free_url());
         let process = spawn(&endpoint, &peer_url, folder.path());
         let etcd = Self { process, endpoint, peer_url, folder };
         etcd.wait_until_it_answers().await;

@@ -3,7 +3,8 @@
 import socket
 
 from harness import Api, eventually
-from harness.servers import Servers, free_port
+from harness.ports import free_port
+from harness.servers import Servers
 
 FILES = 400
 

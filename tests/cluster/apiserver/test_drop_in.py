@@ -12,7 +12,7 @@ import pytest
 
 from harness import crds, eventually
 from harness.api import Api, ApiError
-from harness.servers import free_port
+from harness.ports import free_port
 
 POD = {"containers": [{"name": "c", "image": "i"}]}
 

@@ -10,7 +10,8 @@ import yaml
 
 from .api import Api
 from .lab import ROOT
-from .servers import Servers, free_port
+from .ports import free_port
+from .servers import Servers
 from .wait import TIMEOUT, eventually
 
 EXAMPLES = ROOT / "examples/monitoring"

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from .lab import ROOT
-from .servers import Servers, free_port
+from .ports import free_port
+from .servers import Servers
 from .wait import eventually
 
 DATA = Path(__file__).parent.parent / "upgrade" / "data"

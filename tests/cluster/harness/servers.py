@@ -4,8 +4,6 @@ import base64
 import contextlib
 import http.server
 import json
-import random
-import socket
 import ssl
 import subprocess
 import tempfile
@@ -15,15 +13,8 @@ from pathlib import Path
 
 from .api import Api
 from .lab import run
+from .ports import free_port
 from .wait import eventually
-
-
-def free_port():
-    """A port below the ephemeral range, so that no outgoing connection takes it before its server starts."""
-    for port in random.sample(range(12000, 30000), 100):
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return port
-    raise OSError("no free port")
 
 
 class Servers(contextlib.ExitStack):

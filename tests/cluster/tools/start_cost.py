@@ -21,7 +21,8 @@ from statistics import median
 from harness import Api
 from harness.bulk import Connections
 from harness.lab import run
-from harness.servers import Servers, free_port
+from harness.ports import free_port
+from harness.servers import Servers
 from harness.wait import TIMEOUT, eventually
 
 DEFINITIONS = 200

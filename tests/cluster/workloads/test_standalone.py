@@ -4,7 +4,8 @@ import pytest
 import requests
 
 from harness import eventually
-from harness.servers import Servers, free_port
+from harness.ports import free_port
+from harness.servers import Servers
 from harness.workloads import owners
 
 

@@ -1,25 +1,21 @@
 //! Members as processes, each behind a proxy, on ports that survive their restarts.
 //!
-//! Owns: starting, killing, pausing, replacing. Must not know: why. A newcomer's trap: ports lie
-//! below those the kernel hands out, else a client's connection may sit on a dead member's port.
+//! Owns: starting, killing, pausing, replacing. Must not know: why.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_common::{clock, rng};
+use kijabi_common::clock;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use super::proxy::{self, Links};
-use crate::etcd::Client;
+use crate::etcd::{Client, free_port};
 use crate::process::{self, kijabi};
 
-/// Where ports are looked for: below the range for outgoing connections.
-const PORTS: (u64, u64) = (12_000, 30_000);
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 const START_LIMIT: Duration = Duration::from_secs(60);
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -61,16 +57,6 @@ pub struct Cluster {
     crashes: Vec<String>,
 }
 
-/// A port that nobody uses and the kernel gives to nobody.
-fn quiet_port() -> u16 {
-    loop {
-        let port = (PORTS.0 + rng::below(PORTS.1 - PORTS.0)) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
-}
-
 impl Slot {
     /// Its data folder's name.
     fn data(&self) -> String {
@@ -95,12 +81,12 @@ impl Cluster {
         let links = Links::new(members);
         let mut slots = Vec::new();
         for at in 0..members {
-            let (peer_port, proxy) = (quiet_port(), quiet_port());
+            let (peer_port, proxy) = (free_port(), free_port());
             let listening = proxy::listen(at, proxy, peer_port, Arc::clone(&links)).await;
             listening.expect("a proxy");
             slots.push(Slot {
                 name: format!("m{at}"),
-                client_port: quiet_port(),
+                client_port: free_port(),
                 peer_port,
                 advertised: format!("http://127.0.0.1:{proxy}"),
                 process: None,

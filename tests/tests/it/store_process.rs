@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use kijabi_tests::etcd::free_port;
 use kijabi_tests::poll;
 use kijabi_tests::process::{self, Program, kijabi, succeed};
 use rcgen::{
@@ -26,10 +27,6 @@ pub(crate) fn store(args: &[&str]) -> Command {
     }
     command.arg("store").args(args);
     command
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port()
 }
 
 fn wait_until_ready(program: &Program) {

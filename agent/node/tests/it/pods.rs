@@ -15,7 +15,7 @@ async fn two_containers_share_an_address_and_leave_nothing_behind() {
     let serve = "mkdir -p /www; hostname > /www/index.html; exec busybox httpd -f -p 8080 -h /www";
     let client = "until busybox wget -qO- http://127.0.0.1:8080/; do busybox sleep 0.1; done; \
                   echo $GREETING from $WHERE; exec busybox sleep 1000";
-    let port = support::free_port();
+    let port = kijabi_test_ports::free_port();
     let uid = world.create(json!({
         "metadata": {"name": "pair", "namespace": "default"},
         "spec": {"restartPolicy": "Always", "terminationGracePeriodSeconds": 1,
@@ -289,7 +289,7 @@ async fn a_pod_cannot_reach_what_listens_on_the_nodes_loopback() {
             "metadata": {"name": name, "namespace": "default"},
             "spec": {"restartPolicy": "Never", "containers": [{
                 "name": "c", "image": world.image(), "command": ["busybox", "sh", "-c", script],
-                "ports": [{"containerPort": 80, "hostPort": support::free_port()}],
+                "ports": [{"containerPort": 80, "hostPort": kijabi_test_ports::free_port()}],
                 "securityContext": {"privileged": true}}]},
         }));
         world.wait(&uid, "finished", |pod| pod["status"]["phase"] == "Succeeded").await;

@@ -118,8 +118,7 @@ async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers
 
 #[tokio::test]
 async fn a_cache_that_cannot_fill_says_so() {
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let client = Client::connect(&[format!("http://{unused}")]).unwrap();
+    let client = Client::connect(&[kijabi_test_ports::free_url()]).unwrap();
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
     let cache = WatchCache::new(config_maps, client, Arc::new(AtomicBool::new(true))).unwrap();
     let error = cache.wait_fresh(Revision(0)).await.unwrap_err();

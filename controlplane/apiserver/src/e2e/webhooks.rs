@@ -189,7 +189,7 @@ async fn a_webhook_that_cannot_be_asked_closes_or_opens_as_it_says() {
         _ => Reply::Never,
     })
     .await;
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let nobody = format!("127.0.0.1:{}", kijabi_test_ports::free_port());
     let mut stranger = server.config("/");
     stranger["caBundle"] = Value::Null;
     let service = json!({"service": {"namespace": "default", "name": "none"}});

@@ -156,8 +156,7 @@ async fn objects_share_a_lease_and_expire_with_it() {
 
 #[tokio::test]
 async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused() {
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let client = Client::connect(&[format!("http://{unused}")]).unwrap();
+    let client = Client::connect(&[kijabi_test_ports::free_url()]).unwrap();
     assert!(matches!(client.get(&key("a")).await, Err(StoreError::Unavailable(_))));
     for bad in ["127.0.0.1:2379", "ftp://x", ""] {
         assert!(Client::connect(&[bad.to_owned()]).is_err(), "{bad:?}");
@@ -168,8 +167,7 @@ async fn a_store_that_is_not_there_is_unavailable_and_bad_addresses_are_refused(
 #[tokio::test]
 async fn a_dead_endpoint_beside_a_living_one_costs_no_request() {
     let etcd = Etcd::start().await;
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let endpoints = [format!("http://{unused}"), etcd.endpoint().to_owned()];
+    let endpoints = [kijabi_test_ports::free_url(), etcd.endpoint().to_owned()];
     let client = Client::connect(&endpoints).unwrap();
     for n in 0..20 {
         let name = key(&format!("k{n}"));

@@ -6,7 +6,6 @@
 //! off) is left to the matrix and to the recorded answers of a 3.6.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
 use kijabi_base::clock;
@@ -388,9 +387,7 @@ impl Drop for Etcd {
 
 impl Etcd {
     async fn start(dir: &std::path::Path) -> (Self, Wire) {
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let (client, peer) = (url(port()), url(port()));
+        let (client, peer) = (kijabi_test_ports::free_url(), kijabi_test_ports::free_url());
         let mut command = Command::new("etcd");
         command
             .arg("--data-dir")

@@ -23,7 +23,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use support::growth::{Load, all_written, lenient, text};
-use support::process::{Process, copy_directory, quiet_port};
+use support::process::{Process, copy_directory};
 use support::{Cluster, PATIENCE};
 
 /// One for each number of first members.
@@ -158,9 +158,6 @@ impl World {
         let mut config = Cluster::prepare(1, lenient).configs.remove(0);
         config.name = format!("m{}", self.added);
         config.data_dir = self.dir.path().join(&config.name);
-        let url = format!("http://127.0.0.1:{}", quiet_port());
-        config.listen_peer_urls = vec![url.clone()];
-        config.initial_advertise_peer_urls = vec![url];
         self.added += 1;
         config
     }

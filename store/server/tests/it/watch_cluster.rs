@@ -124,7 +124,7 @@ async fn cluster_with_a_wire() -> (Cluster, watch::Sender<bool>) {
     let cut = watch::Sender::new(false);
     let last = &mut cluster.configs[2];
     let advertised = last.initial_advertise_peer_urls[0].trim_start_matches("http://").to_owned();
-    let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let own = std::net::SocketAddr::from(([127, 0, 0, 1], kijabi_test_ports::free_port()));
     last.listen_peer_urls = vec![format!("http://{own}")];
     let listener = TcpListener::bind(advertised).await.unwrap();
     let is_cut = cut.subscribe();

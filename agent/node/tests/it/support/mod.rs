@@ -352,12 +352,6 @@ pub(crate) fn restarts(pod: &Value, name: &str) -> i64 {
     statuses.find(|it| it["name"] == name).map_or(0, |it| it["restartCount"].as_i64().unwrap())
 }
 
-/// A port that was free a moment ago.
-pub(crate) fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
-}
-
 /// The body of `GET http://<ip>:<port>/`. A container runs a moment before its server listens.
 pub(crate) async fn get(ip: &str, port: u16) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -13,7 +13,6 @@ pub(crate) mod process;
 pub(crate) mod raw;
 pub(crate) mod secure;
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use etcd_client::Client;
@@ -48,12 +47,7 @@ impl Cluster {
     /// The configurations of a new cluster, with nobody started.
     pub fn prepare(size: usize, adjust: impl Fn(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        // Held until all are known, so that no port is given twice.
-        let held: Vec<TcpListener> =
-            (0..size).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let urls: Vec<String> =
-            held.iter().map(|held| format!("http://{}", held.local_addr().unwrap())).collect();
-        drop(held);
+        let urls: Vec<String> = (0..size).map(|_| kijabi_test_ports::free_url()).collect();
         let named: Vec<String> =
             urls.iter().enumerate().map(|(number, url)| format!("m{number}={url}")).collect();
         let config = |(number, url): (usize, &String)| {

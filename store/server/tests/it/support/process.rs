@@ -1,9 +1,8 @@
-//! Members in this process that can be killed, and their disks and ports.
+//! Members in this process that can be killed, and their disks.
 
-use std::net::TcpListener;
 use std::path::Path;
 
-use kijabi_base::{rng, tasks};
+use kijabi_base::tasks;
 use kijabi_server::{Config, Member};
 use tokio::runtime::{Builder, Runtime};
 
@@ -57,17 +56,6 @@ impl Process {
     /// Ends it wherever it is: nothing is handed over, flushed or said to anybody.
     pub async fn kill(self) {
         self.end(async |_: &Member| ()).await;
-    }
-}
-
-/// A port below those that the system gives to clients: one of their connections might sit on it
-/// while a member is down.
-pub fn quiet_port() -> u16 {
-    loop {
-        let port = 12_000 + rng::below(18_000) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
     }
 }
 
