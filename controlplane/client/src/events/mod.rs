@@ -24,7 +24,8 @@ use kube::{Client, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{mpsc, oneshot};
 
 use self::correlate::{Action, Correlator};
 use crate::errors::code_of;
@@ -234,10 +235,22 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
             let action = correlator.correlate(note, clock::now(), at);
             async move { action }
         });
+    // The last write of each Event that has one under way. Writes of one Event would conflict, and
+    // an older count could come last.
+    let mut writes: Vec<(String, oneshot::Receiver<()>)> = Vec::new();
     actions
         .for_each_concurrent(requests_max, |action| {
+            writes.retain_mut(|(_, ended)| ended.try_recv() == Err(TryRecvError::Empty));
+            let before = writes.iter().position(|(name, _)| *name == action.name);
+            let before = before.map(|at| writes.swap_remove(at).1);
+            let (writing, ended) = oneshot::channel();
+            writes.push((action.name.clone(), ended));
             let sender = sender.clone();
             async move {
+                let _writing = writing;
+                if let Some(before) = before {
+                    let _ = before.await;
+                }
                 if let Err(error) = sender.carry_out(&action).await {
                     tracing::debug!(component = sender.component, %error, "event was not stored");
                 }
@@ -358,4 +371,55 @@ fn metadata_of(action: &Action) -> ObjectMeta {
 /// Events about cluster-scoped objects live in `default`.
 fn namespace_of(note: &Entry) -> &str {
     note.about.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reports the count of each write when that ends. The lower the count, the longer it takes.
+    struct Slow(mpsc::Sender<i64>);
+
+    impl Slow {
+        async fn write(&self, count: i64) {
+            for _ in count..10 {
+                tokio::task::yield_now().await;
+            }
+            self.0.send(count).await.unwrap();
+        }
+    }
+
+    impl Sink for Slow {
+        fn create<'a>(&'a self, event: &'a CoreEvent) -> BoxFuture<'a, Result<(), String>> {
+            Box::pin(async {
+                self.write(event.count.unwrap().into()).await;
+                Ok(())
+            })
+        }
+
+        fn merge<'a>(
+            &'a self,
+            _: &'a str,
+            _: &'a str,
+            change: &'a Value,
+        ) -> BoxFuture<'a, Result<bool, String>> {
+            Box::pin(async {
+                self.write(change["count"].as_i64().unwrap()).await;
+                Ok(true)
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn repeats_of_an_event_are_written_in_order() {
+        let (report, mut written) = mpsc::channel(16);
+        let target = Target::Core { sink: Box::new(Slow(report)), host: None };
+        let recorder = Recorder::start(target, "test", 16, Shutdown::new());
+        for _ in 0..6 {
+            recorder.record(ObjectReference::default(), EventType::Normal, "Again", "again".into());
+        }
+        for count in 1..=6 {
+            assert_eq!(written.recv().await, Some(count));
+        }
+    }
 }
