@@ -88,7 +88,7 @@ pub const OUTBOUND_IDLE_MAX: usize = 32;
 /// Single rights that the rules of a role may give if its author has to hold them all.
 pub const ESCALATION_RIGHTS_MAX: usize = 20_000;
 /// Objects of the bootstrap policy that are written at the same time.
-pub const BOOTSTRAP_WRITES: usize = 256;
+pub const BOOTSTRAP_WRITES: usize = 64;
 /// How often the charges of a namespace are written anew when others change its quotas meanwhile.
 pub const QUOTA_TRIES_MAX: usize = 64;
 /// Conversations with pods at one time, such as those of `kubectl exec`; each is a connection to a client

@@ -8,7 +8,7 @@ mod saved;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::try_join3;
+use futures::future::try_join;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::clock;
@@ -54,11 +54,12 @@ pub(crate) async fn run(
             // The nodes register while the server bootstraps.
             wait_for(&client, "/api/v1/namespaces/kube-node-lease", |_| true).await?;
             roles.start_hollow_nodes(client.clone(), nodes, server);
-            let all = try_join3(
-                wait_for_server(server, &client),
-                default_account(&client),
-                wait_for_nodes(&client, nodes),
-            );
+            let serving = async {
+                wait_for_bootstrap(server).await;
+                try_join(wait_for(&client, "/readyz", |_| true), wait_for_nodes(&client, nodes))
+                    .await
+            };
+            let all = try_join(serving, default_account(&client));
             tokio::select! {
                 all = all => all.map(drop)?,
                 ended = roles.first_end() => return ended,
@@ -66,7 +67,8 @@ pub(crate) async fn run(
         } else {
             // The connection is made while the server bootstraps.
             wait_for(&client, "/version", |_| true).await?;
-            wait_for_server(server, &client).await?;
+            wait_for_bootstrap(server).await;
+            wait_for(&client, "/readyz", |_| true).await?;
         }
         ready.trigger();
         // The cluster is handed over before the controllers take the processor.
@@ -82,13 +84,12 @@ pub(crate) async fn run(
     ended
 }
 
-async fn wait_for_server(server: &ApiServer, client: &kube::Client) -> anyhow::Result<()> {
-    // Each request for `/readyz` asks the store, and would slow the start down.
+/// Waits without requests, which would ask the store and slow the start down.
+async fn wait_for_bootstrap(server: &ApiServer) {
     let deadline = clock::now() + START_MAX;
     while !server.is_bootstrapped() && clock::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
-    wait_for(client, "/readyz", |_| true).await
 }
 
 /// Creates the account that pods in `default` need, which would otherwise wait for its controller.

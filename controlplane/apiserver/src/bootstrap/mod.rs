@@ -139,7 +139,13 @@ impl Bootstrap {
         let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name)));
         let (plan, namespaces) = tokio::join!(OptionFuture::from(plan), namespaces);
         namespaces.into_iter().collect::<Result<(), _>>()?;
-        let service = service::ensure(&self.client, self.service_address, self.port);
+        // A new cluster has no pod that could come too early, and no webhook.
+        let is_new = matches!(&plan, Some(Ok(plan)) if plan.is_new_cluster);
+        let (at_once, servers) = if is_new { (servers, None) } else { (None, servers) };
+        let service = async {
+            service::ensure(&self.client, self.service_address, self.port).await?;
+            self.advertise(at_once).await
+        };
         let needed = async { tokio::join!(self.ensure_policy(plan), service) };
         // It goes on meanwhile, and is waited for below.
         let lease = peers.renew(&self.client).shared();
@@ -148,7 +154,7 @@ impl Bootstrap {
             never = lease.clone().then(|_| pending()) => never,
         };
         progress.has_policy = policy.is_ok();
-        policy.and(service)?;
+        policy.map_err(NotYet::from).and(service)?;
         // These writes pass admission at every start. A dead webhook must not keep the server unready,
         // or the webhook's own pod could never come back.
         let mut upkeep = std::pin::pin!(async {

@@ -25,7 +25,11 @@ enum ReconcileStep {
 
 /// The steps that bring the policy in line, each with the object as it is wanted.
 #[derive(Debug)]
-pub(super) struct Plan(Vec<(ReconcileStep, Value)>);
+pub(super) struct Plan {
+    steps: Vec<(ReconcileStep, Value)>,
+    /// There is no role and no binding at all.
+    pub(super) is_new_cluster: bool,
+}
 
 /// Compares the policy with what is there. Objects that Kubernetes does not have count only
 /// `with_extras`.
@@ -40,13 +44,13 @@ pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, R
         let there = present.iter().flatten().find(|one| is_at(one, &wanted));
         Some((step(there, &wanted)?, wanted))
     });
-    Ok(Plan(steps.collect()))
+    Ok(Plan { steps: steps.collect(), is_new_cluster: present.iter().all(Vec::is_empty) })
 }
 
 /// Carries the plan out.
-pub(super) async fn reconcile(client: &Loopback, Plan(steps): Plan) -> Result<(), Refused> {
+pub(super) async fn reconcile(client: &Loopback, plan: Plan) -> Result<(), Refused> {
     // All at once, each a task: they use all cores, and the store syncs once for what comes together.
-    let writes = stream::iter(steps).map(|(step, wanted)| {
+    let writes = stream::iter(plan.steps).map(|(step, wanted)| {
         let client = client.clone();
         let write = async move { carry_out(&client, &wanted, step).await };
         AbortOnDropHandle::new(tasks::detach("bootstrap-write", write))

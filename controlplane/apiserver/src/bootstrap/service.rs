@@ -92,7 +92,6 @@ pub(super) async fn reconcile_endpoints(
         },
         "subsets": [{"addresses": addresses, "ports": named_port}],
     });
-    put(client, ENDPOINTS, &endpoints, &["subsets"]).await?;
     let ready: Vec<Value> =
         alive.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
     let slice = json!({
@@ -105,7 +104,11 @@ pub(super) async fn reconcile_endpoints(
         "endpoints": ready,
         "ports": named_port,
     });
-    put(client, SLICES, &slice, &["endpoints", "ports"]).await
+    let (endpoints, slice) = tokio::join!(
+        put(client, ENDPOINTS, &endpoints, &["subsets"]),
+        put(client, SLICES, &slice, &["endpoints", "ports"]),
+    );
+    endpoints.and(slice)
 }
 
 /// Creates the object, or updates it if one of `fields` differs.
