@@ -49,7 +49,7 @@ pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, R
 
 /// Carries the plan out.
 pub(super) async fn reconcile(client: &Loopback, plan: Plan) -> Result<(), Refused> {
-    // All at once, each a task: they use all cores, and the store syncs once for what comes together.
+    // Many at once, each a task: they use all cores, and the store syncs once for what comes together.
     let writes = stream::iter(plan.steps).map(|(step, wanted)| {
         let client = client.clone();
         let write = async move { carry_out(&client, &wanted, step).await };

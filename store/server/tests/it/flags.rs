@@ -8,12 +8,12 @@ use crate::support::{Cluster, PATIENCE, eventually};
 use kijabi_server::config::TlsFiles;
 use kijabi_server::{Config, Member};
 
-/// A port that was free a moment ago: port 0 would be another one for each URL.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_port_takes_clients_with_and_without_tls() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(dir.path(), "ca");
     let server = ca.issue("server", 1, &["127.0.0.1"], Odd::Nothing);
+    // Port 0 would be another one for each URL.
     let (address, socket) =
         (format!("127.0.0.1:{}", kijabi_test_ports::free_port()), dir.path().join("both"));
     let urls = [
