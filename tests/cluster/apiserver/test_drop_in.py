@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -12,6 +11,7 @@ import pytest
 
 from harness import crds, eventually
 from harness.api import Api, ApiError
+from harness.pages import example
 from harness.ports import free_port
 
 POD = {"containers": [{"name": "c", "image": "i"}]}
@@ -115,19 +115,14 @@ def test_a_cluster_ends_with_its_parent(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def example(language):
-    page = (Path(__file__).parents[3] / "docs/testing.md").read_text()
-    return re.search(f"```{language}\n(.*?)```", page, re.DOTALL)[1]
-
-
 def test_the_python_example_of_the_manual(tmp_path):
-    (tmp_path / "test_example.py").write_text(example("python"))
+    (tmp_path / "test_example.py").write_text(example("testing.md", "python"))
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True, timeout=120)
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
 def test_the_go_example_of_the_manual(tmp_path):
-    (tmp_path / "example_test.go").write_text(example("go"))
+    (tmp_path / "example_test.go").write_text(example("testing.md", "go"))
     command = ["go", "test", "-vet=off", "-count=1", "example_test.go"]
     environment = os.environ | {"CGO_ENABLED": "0", "KUBECACHEDIR": str(tmp_path / "cache")}
     subprocess.run(command, cwd=tmp_path, env=environment, check=True, timeout=240)

@@ -1,0 +1,14 @@
+"""The examples under docs/, for tests that run them as they are printed."""
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[3]
+
+
+def example(page, language, containing=""):
+    """The page's first code block in this language that has the text."""
+    blocks = re.findall(f"^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.S | re.M)
+    found = [block for block in blocks if containing in block]
+    assert found, f"{page} has no {language} block with {containing!r}"
+    return found[0]
