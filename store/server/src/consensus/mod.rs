@@ -72,7 +72,10 @@ pub(crate) async fn start(
     let stored = applier.stored(member_id).map_err(|error| failed(error.to_string()))?;
     let is_new = stored.applied.is_none() && log.last_index().is_none();
     let alone = if is_new { first_members.len() == 1 } else { stored.is_only_voter };
-    check_log(&log, &stored).map_err(failed)?;
+    check_log(&log, &stored).map_err(|error| {
+        let directory = config.wal_dir.as_ref().unwrap_or(&config.data_dir).display();
+        failed(format!("{error}: a .wal file below {directory} is missing or cut short"))
+    })?;
     let settings = settings(config, alone).validate().map_err(|e| failed(e.to_string()))?;
     let settings = Arc::new(settings);
     crew.spawn(log.clone().write_after_sending());
