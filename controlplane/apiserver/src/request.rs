@@ -181,13 +181,15 @@ impl RequestInfo {
     }
 
     /// The name that `fieldSelector=metadata.name=x` asks for, so that a right on one name suffices.
+    /// Of several terms the least counts, because Kubernetes sorts them.
     fn name_in_field_selector(&self) -> String {
         let selector = self.query.get("fieldSelector").unwrap_or_default();
         selector
             .split(',')
             .filter_map(|term| term.strip_prefix("metadata.name="))
+            .min()
             .map(|value| value.strip_prefix('=').unwrap_or(value))
-            .find(|name| is_path_segment(name))
+            .filter(|name| is_path_segment(name))
             .unwrap_or_default()
             .to_owned()
     }

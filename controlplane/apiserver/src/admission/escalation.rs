@@ -145,6 +145,10 @@ fn is_upkeep(old: &Value, new: &Value) -> bool {
                 metadata.remove(field);
             }
         }
+        // An empty list of rules is the same as none.
+        if object["rules"].as_array().is_some_and(Vec::is_empty) {
+            object["rules"] = Value::Null;
+        }
         object
     };
     rest(old) == rest(new)

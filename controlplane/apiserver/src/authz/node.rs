@@ -29,7 +29,9 @@ pub(super) async fn is_related(
         ("", "pods") if info.verb == "get" && !info.name.is_empty() => {
             owns_pod(objects, node, info).await?
         }
-        ("", "pods") if is_read => selects_node(info, node),
+        ("", "pods") if is_read => {
+            selects_node(info, node) || names_own_pod(objects, node, info).await?
+        }
         ("", what @ ("serviceaccounts" | CLAIMS)) if is_read => {
             info.verb == "get" && uses(objects, node, info, what).await?
         }
@@ -41,13 +43,13 @@ pub(super) async fn is_related(
         ("", "serviceaccounts/token") if info.verb == "create" => {
             uses(objects, node, info, "serviceaccounts").await?
         }
-        ("", "persistentvolumeclaims/status") => uses(objects, node, info, CLAIMS).await?,
-        ("coordination.k8s.io", "leases") => {
-            info.namespace == "kube-node-lease"
-                && (info.name == node && matches!(info.verb, "get" | "update" | "patch" | "delete")
-                    || info.verb == "create")
+        ("", "persistentvolumeclaims/status") => {
+            matches!(info.verb, "update" | "patch") && uses(objects, node, info, CLAIMS).await?
         }
-        ("storage.k8s.io", "csinodes") => info.name == node || info.verb == "create",
+        ("coordination.k8s.io", "leases") => {
+            info.namespace == "kube-node-lease" && manages_own(info, node)
+        }
+        ("storage.k8s.io", "csinodes") => manages_own(info, node),
         ("", "persistentvolumes") => volume(objects, node, info).await?,
         ("storage.k8s.io", "volumeattachments") => attachment(objects, node, info).await?,
         ("resource.k8s.io", RESOURCE_CLAIMS) => {
@@ -68,6 +70,26 @@ async fn owns_pod(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Resu
     // store can say that it is gone; the cache may not have heard of it yet.
     let live = objects.get_live(at).await?;
     Ok(live.is_none_or(|pod| pod["spec"]["nodeName"] == node))
+}
+
+/// Whether a list or watch is for one pod of the node. Unlike a get, a watch of a pod that does not
+/// exist would go on to show another node's.
+async fn names_own_pod(
+    objects: &dyn Objects,
+    node: &str,
+    info: &RequestInfo,
+) -> Result<bool, ApiError> {
+    if info.namespace.is_empty() || info.name.is_empty() {
+        return Ok(false);
+    }
+    let at = ObjectAt { group: "", plural: "pods", namespace: &info.namespace, name: &info.name };
+    Ok(objects.get(at).await?.is_some_and(|pod| pod["spec"]["nodeName"] == node))
+}
+
+/// Whether the request is for the one object with the node's name. NodeRestriction checks a create.
+fn manages_own(info: &RequestInfo, node: &str) -> bool {
+    info.verb == "create"
+        || info.name == node && matches!(info.verb, "get" | "update" | "patch" | "delete")
 }
 
 fn selects_node(info: &RequestInfo, node: &str) -> bool {

@@ -126,13 +126,13 @@ impl Handlers {
         if !errors.is_empty() {
             return Err(call.invalid(&name, &errors));
         }
+        for text in call.kind.rules().warnings(&object, None) {
+            call.warnings.add(text);
+        }
         let shown = options.for_create();
         let attributes = call.attributes(Operation::Create, &name, None, options.dry_run);
         let attributes = attributes.with_options(&shown);
         self.admission().validate(&attributes, Some(&object)).await?;
-        for text in call.kind.rules().warnings(&object, None) {
-            call.warnings.add(text);
-        }
         let key = Registry::key(&call.kind, &call.namespace, &name)?;
         if options.dry_run {
             self.admission().reserve(&attributes, &mut object).await?.commit().await;
