@@ -1,6 +1,7 @@
 """The examples under docs/, for tests that run them as they are printed."""
 
 import re
+import textwrap
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
@@ -8,7 +9,15 @@ ROOT = Path(__file__).parents[3]
 
 def example(page, language, containing=""):
     """The page's first code block in this language that has the text."""
-    blocks = re.findall(f"^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text(), re.S | re.M)
-    found = [block for block in blocks if containing in block]
+    blocks = re.findall(f"^ *```{language}\n(.*?)^ *```", (ROOT / "docs" / page).read_text(), re.S | re.M)
+    found = [textwrap.dedent(block) for block in blocks if containing in block]
     assert found, f"{page} has no {language} block with {containing!r}"
+    return found[0]
+
+
+def inline(page, containing):
+    """The page's first code span, outside of blocks, that has the text."""
+    prose = re.sub("^ *```.*?^ *```", "", (ROOT / "docs" / page).read_text(), flags=re.S | re.M)
+    found = [span for span in re.findall("`([^`]+)`", prose) if containing in span]
+    assert found, f"{page} has no code span with {containing!r}"
     return found[0]

@@ -15,3 +15,11 @@ def cluster():
         yield Cluster(lan, random.Random(0), interruptions=0)
         for machine in lan.machines:
             print(f"== {machine}", *machine.log.read_text().splitlines()[-30:], sep="\n")
+
+
+@pytest.fixture
+def master(cluster):
+    """The only machine of a cluster without a writer."""
+    master = cluster.found()
+    cluster.load.stop()
+    return master

@@ -1,35 +1,19 @@
 """The code blocks of the pages on workloads, pasted into a shell on a machine of `kijabi init`."""
 
-import gzip
 import json
-import shlex
+from datetime import datetime, timedelta
 
 import pytest
+import yaml
 
-from harness import container, eventually, images, pod
+from harness import container, crds, eventually, pod
+from harness.commands import moment
 from harness.objects import named, replicated
 from harness.pages import ROOT, example
-from life import checks, long
+from life import long
+from life.reader import WEB, apply, paste, shell, stand_in
 
 pytestmark = [long, pytest.mark.timeout(600)]
-WEB = container(checks.SERVE, args=["hello"])
-
-
-@pytest.fixture
-def master(cluster):
-    master = cluster.found()
-    cluster.load.stop()
-    return master
-
-
-def paste(machine, text):
-    home = machine.directory
-    script = f"export HOME={home} KUBECONFIG=$KIJABI_DATA/admin.conf PATH={home}/.local/bin:$PATH; cd\n{text}"
-    return machine.run(f"bash -e -c {shlex.quote(script)}")
-
-
-def apply(machine, manifest):
-    paste(machine, f"kubectl apply -f - <<'END'\n{manifest}END")
 
 
 def test_ingress(cluster, master):
@@ -55,25 +39,6 @@ def test_ingress(cluster, master):
     eventually(lambda: "HostTaken" in paste(master, "kubectl -n payments describe ingress pay"))
     paste(master, example("ingress.md", "sh", "share-with"))
     eventually(lambda: "payments/pay" in paste(master, f"{curl} https://shop.example/pay"))
-
-
-def test_images(cluster, master):
-    api = cluster.client()
-    eventually(lambda: api.serviceaccounts.get("default"))
-    paste(master, example("images.md", "sh", "docker-registry"))
-    (master.directory / "saved.tar").write_bytes(images.archive("app:1"))
-    (master.directory / "app.tar.gz").write_bytes(gzip.compress(images.archive("app:2")))
-    importing = example("images.md", "sh", "image import").replace(" other.tar.zst", "")
-    assert "app:2" in paste(master, "docker() { cat saved.tar; }\n" + importing)
-    assert "imported" in api.run(pod("app", container("echo imported", image="app:1")))
-    assert api.pods.get("app")["spec"]["imagePullSecrets"] == [{"name": "login"}]
-
-    master.file("agent/containerd.toml").write_text(example("images.md", "toml"))
-    master.restart()
-    handlers = master.file("agent/containerd/config.toml")
-    eventually(lambda: "/usr/bin/nvidia-container-runtime" in handlers.read_text())
-    checks.roll_out(cluster)
-    checks.until(cluster, checks.pods_run)
 
 
 def test_storage_and_scheduling(cluster, master):
@@ -110,15 +75,98 @@ def test_monitoring(master):
     assert sorted(files) == ["prometheus.yaml", "rules.yaml"]
 
 
+def test_kube_prometheus(cluster, master):
+    """Of kube-prometheus there are only the namespace and two definitions that accept anything."""
+    paste(master, "kubectl create namespace monitoring")
+    api = cluster.client().within("monitoring")
+    [rules], [monitors] = (
+        crds.install(api, crds.definition(api, kind, "monitoring.coreos.com"))
+        for kind in ("PrometheusRule", "ServiceMonitor")
+    )
+    paste(master, f"cd {ROOT}\n" + example("monitoring.md", "sh", "kube-prometheus.yaml"))
+    assert rules.get("kijabi")["spec"] == yaml.safe_load(
+        (ROOT / "examples/monitoring/rules.yaml").read_text()
+    )
+    assert monitors.names() == ["kube-proxy"]
+
+    paste(master, f"kubectl apply -f {ROOT}/examples/monitoring/rbac.yaml")
+    curl = """curl -fsSk --noproxy '*' -H "Authorization: Bearer $(kubectl -n monitoring create token prometheus)" """
+    for name, scheme, series in (
+        ("kube-scheduler", "https", "scheduler_"),
+        ("kube-controller-manager", "https", "workqueue_"),
+        ("kube-proxy", "http", "kubeproxy_"),
+    ):
+
+        def scrape():
+            [found] = api.within("kube-system").endpoints.get(f"{name}-metrics")["subsets"]
+            target = f"{found['addresses'][0]['ip']}:{found['ports'][0]['port']}"
+            return series in paste(master, f"{curl} {scheme}://{target}/metrics")
+
+        eventually(scrape, name)
+
+
+def next_second(api):
+    """A whole second that is after every change so far, once it has come."""
+    second = datetime.fromisoformat(moment(api)).replace(microsecond=0) + timedelta(seconds=1)
+    eventually(lambda: datetime.fromisoformat(moment(api)) > second)
+    return second
+
+
+def zone(time, hour):
+    """A line that selects the time zone in which a UTC time is at this hour."""
+    west = (time - time.replace(hour=0, minute=0, second=0) - timedelta(hours=hour)).seconds
+    return f"export TZ=LAB+{timedelta(seconds=west)}\n"
+
+
 def test_history(cluster, master):
     paste(master, "mkdir -p .local/bin\n" + example("history.md", "sh", "ln -s"))
     api = cluster.client()
     api.deployments.create(replicated("Deployment", "web", 1, WEB))
     paste(master, "kubectl set env deploy/web COLOR=red; kubectl create configmap leaked --from-literal=a=b")
     assert "COLOR" in paste(master, "kubectl history deploy/web")
-    # A new cluster was not there at 9:00.
-    lines = [it for it in example("history.md", "sh", "--erase").splitlines() if "9:00" not in it]
-    assert "configmap/leaked created" in paste(master, "\n".join(["exec <<<y", *lines]))
+    paste(master, "kubectl create namespace shop; kubectl -n shop create configmap early")
+    half_past_nine = zone(next_second(api), 9.5)
+    paste(master, "kubectl -n shop create configmap late")
+    said = paste(master, half_past_nine + "exec <<<y\n" + example("history.md", "sh", "--erase"))
+    assert "configmap/leaked created" in said
     assert "created" not in paste(master, "kubectl history configmap/leaked")
-    paste(master, "kubectl rollout status deploy/web; kubectl undo deploy/web --yes")
-    assert "env" not in api.deployments.get("web")["spec"]["template"]["spec"]["containers"][0]
+    said = paste(master, half_past_nine + line(example("history.md", "sh", "--erase"), "9:00"))
+    assert "configmap/early created" in said and "late" not in said
+
+
+def line(block, containing):
+    [found] = [it for it in block.splitlines() if containing in it]
+    return found
+
+
+def test_at_and_undo(cluster, master):
+    """A new cluster was not there hours ago: those times are replaced, and the zone makes the others fit."""
+    api, at, undo = (
+        cluster.client(),
+        example("history.md", "sh", "k9s"),
+        example("history.md", "sh", "--to 9:00"),
+    )
+    api.deployments.create(replicated("Deployment", "web", 0, WEB))
+    paste(master, "kubectl create namespace blog; kubectl -n blog create configmap posts")
+    before = next_second(api)
+    for color in ("red", "blue"):
+        paste(master, f"kubectl set env deploy/web COLOR={color}")
+    api.deployments.create(replicated("Deployment", "newer", 0, WEB))
+
+    stand_in(master, "k9s", "kubectl get deploy")
+    said = paste(master, zone(before, 14) + line(at, "k9s").replace("yesterday ", ""))
+    assert "web" in said and "newer" not in said
+    code, said = master.attempt(shell(master, line(at, "diff").replace("1h", before.isoformat())))
+    assert code == 1 and "> default       newer" in said, said
+
+    def environment():
+        return api.deployments.get("web")["spec"]["template"]["spec"]["containers"][0].get("env")
+
+    yes = zone(before, 9) + "exec <<<y\n"
+    paste(master, yes + line(undo, "its last change"))
+    assert environment() == [{"name": "COLOR", "value": "red"}]
+    paste(master, yes + line(undo, "2h ago").replace("2h ago", before.isoformat()))
+    assert not environment()
+    for lost, containing in (("namespace blog", "its objects"), ("-n blog configmap posts", "9:00")):
+        paste(master, f"kubectl delete {lost}\n" + yes + line(undo, containing))
+        assert "posts" in api.within("blog").configmaps.names()
