@@ -16,6 +16,11 @@ for place in etc opt root usr var/lib; do
     mount -t overlay overlay -o lowerdir=/$place,upperdir=$PWD/upper/$place,workdir=$PWD/work/$place /$place
 done
 mount --bind kubelet /var/lib/kubelet
+# A new sysfs lists the network devices of this machine.
+mkdir /run/sys
+mount -t sysfs sysfs /run/sys
+mount --rbind /sys/fs/cgroup /run/sys/fs/cgroup
+mount --move /run/sys /sys
 """
 FRESH = """
 rm -rf /etc/resolv.conf /etc/kubernetes /etc/kijabi /etc/cni /var/lib/kijabi /var/lib/etcd

@@ -1,0 +1,142 @@
+"""docs/migrate.md, pasted on the machines of an old cluster.
+
+The tests of kubeadm are skipped unless `bin/` in KIJABI_THIRD_PARTY has Kubernetes' programs and etcd.
+"""
+
+import contextlib
+import json
+import re
+
+import pytest
+from websocket import WebSocketException
+
+from harness import eventually
+from harness.objects import named, replicated
+from harness.pages import example, inline
+from life import checks, long
+from life.kubeadm import Kubeadm, reboot
+from life.reader import WEB, own_system, paste, stand_in, write
+
+pytestmark = [long, pytest.mark.timeout(1200)]
+PAGE = "migrate.md"
+K3S = "/var/lib/rancher/k3s/server"
+# k3s' keys and kubeconfig, and an etcd with its data directory.
+LIKE_K3S = f"""
+mkdir -p {K3S}/tls {K3S}/db/snapshots; cd {K3S}/tls
+new() {{ openssl req -x509 -nodes -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 \
+    -keyout $1.key -out $1.crt "${{@:2}}"; }}
+for it in server-ca client-ca; do new $it -subj /CN=k3s-$it -addext basicConstraints=critical,CA:TRUE; done
+new serving-kube-apiserver -subj /CN=kube-apiserver -CA server-ca.crt -CAkey server-ca.key \
+    -addext subjectAltName=DNS:kubernetes.default.svc.cluster.local,IP:127.0.0.1
+new admin -subj /O=system:masters/CN=system:admin -CA client-ca.crt -CAkey client-ca.key \
+    -addext extendedKeyUsage=clientAuth
+openssl genrsa -traditional -out service.key 2048
+export KUBECONFIG=/etc/rancher/k3s/k3s.yaml
+kubectl config set-cluster default --server https://127.0.0.1:6443 --certificate-authority server-ca.crt
+kubectl config set-credentials default --client-certificate admin.crt --client-key admin.key
+kubectl config set-context default --cluster default --user default
+kubectl config use-context default
+setsid --fork flock /run/etcd.lock sh -c 'echo $$ >/run/etcd.pid; exec etcd --data-dir {K3S}/db/etcd' &>/dev/null
+"""
+
+
+def init_line(source, from_snapshot):
+    lines = example(PAGE, "sh", f"--from-{source}").splitlines()
+    [line] = [it for it in lines if ("--etcd-snapshot" in it) == from_snapshot]
+    return line
+
+
+def join_line(printed):
+    return re.search("kijabi join .*", printed)[0]
+
+
+def take_over(machine, lines):
+    machine.file("kijabi.log").symlink_to(machine.log)
+    return paste(machine, lines)
+
+
+def paste_block(machine, containing):
+    """Answers yes, and reboots if the block does."""
+    stand_in(machine, "reboot", "touch /run/rebooting")
+    paste(machine, "exec <<<y\n" + example(PAGE, "sh", containing))
+    if machine.attempt("test -e /run/rebooting")[0] == 0:
+        reboot(machine)
+
+
+def answers(api):
+    """Each pod of the Deployment is ready and reaches its Service."""
+    pods = api.pods.list(labelSelector="app=web")
+    assert len(pods) == 2 and all(map(checks.is_ready, pods)), pods
+    url = "http://" + api.services.get("web")["spec"]["clusterIP"]
+    script = f"for i in 1 2 3 4 5 6; do timeout 3 wget -qO- {url} || exit; done"
+    # Right after a node has changed hands, its pods' status is still the old one.
+    with contextlib.suppress(WebSocketException):
+        return all(api.exec(it["metadata"]["name"], script) == "hello\n" * 6 for it in pods)
+
+
+@pytest.mark.parametrize("several", [False, True], ids=["a_worker", "two_masters"])
+def test_from_kubeadm_and_back(cluster, several):
+    old = Kubeadm(cluster)
+    first, second = old.init(), old.join(as_master=several)
+    api, admin = old.api, "export KUBECONFIG=/etc/kubernetes/admin.conf\n"
+    api.deployments.create(replicated("Deployment", "web", 2, WEB, tolerations=[{"operator": "Exists"}]))
+    paste(first, admin + "kubectl expose deployment web --port 80")
+    eventually(lambda: answers(api))
+    token = paste(first, admin + "kubectl create token default").strip()
+    whoami = f"kubectl --kubeconfig /dev/null -s {api.server} --certificate-authority {api.ca} auth whoami"
+    cluster.say("the old cluster runs")
+
+    paste(first, example(PAGE, "sh", "/root/etcd.db"))
+    for machine in (first, second) if several else (first,):
+        paste_block(machine, "crictl")
+    said = take_over(first, init_line("kubeadm", several))
+    assert "serviceaccount:default:default" in paste(first, f"{whoami} --token {token}")
+
+    if several:
+        said = paste(first, inline(PAGE, "--print-join-command"))
+    else:
+        paste_block(second, "crictl")
+    take_over(second, join_line(said))
+    eventually(lambda: answers(api))
+    delete, clean = example(PAGE, "sh", "delete daemonset").splitlines()
+    paste(first, admin + delete)
+    for machine in (first, second):
+        paste(machine, clean)
+    paste(first, admin + "kubectl rollout restart deployment web; kubectl rollout status deployment web")
+    eventually(lambda: answers(api))
+    assert all("kijabi.io/agent" in it["metadata"]["labels"] for it in api.nodes.list())
+    eventually(lambda: first.run("kijabi status"))
+    api.configmaps.create(named("since"))
+    cluster.say("it is taken over")
+
+    paste(first, inline(PAGE, "store.sock"))
+    assert "since" in paste(first, "etcdctl snapshot restore FILE; grep -ao /default/since */member/snap/db")
+    for machine in (second, first):
+        paste_block(machine, "kijabi reset")
+    eventually(lambda: "since" not in api.configmaps.names())
+    old.route()
+    eventually(lambda: answers(api))
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_from_directories_like_those_of_k3s(cluster, from_snapshot):
+    server, agent = cluster.new_machine(), cluster.new_machine()
+    for machine in (server, agent):
+        own_system(machine)
+        stand_in(machine, "k3s-killall.sh", "")
+    stand_in(agent, "systemctl", "")
+    stand_in(server, "systemctl", "kill $(</run/etcd.pid); flock /run/etcd.lock true")
+    stand_in(server, "k3s", f"etcdctl snapshot save {K3S}/db/snapshots/$4-n1-1700000000")
+    paste(server, LIKE_K3S)
+    kept = named("kept", apiVersion="v1", kind="ConfigMap", data={"from": "k3s"})
+    kept["metadata"] |= {"namespace": "default", "uid": "1"}
+    write(server, "kept", json.dumps(kept))
+    eventually(lambda: paste(server, "etcdctl put /registry/configmaps/default/kept <kept"))
+
+    paste(server, inline(PAGE, "etcd-snapshot save"))
+    paste(server, inline(PAGE, "--now k3s &&"))
+    said = take_over(server, init_line("k3s", from_snapshot).replace("…", "n1-1700000000"))
+    take_over(agent, f"{inline(PAGE, '--now k3s-agent')}\n{join_line(said)}")
+    kubectl = "kubectl --kubeconfig /etc/rancher/k3s/k3s.yaml"
+    assert paste(server, f"{kubectl} get configmap kept -o jsonpath={{.data.from}}") == "k3s"
+    assert "10.42.1.0/24" in paste(server, f"{kubectl} get node {agent.name} -o yaml")
