@@ -225,7 +225,7 @@ impl WatchCache {
 
     fn read(&self, record: &Record) -> Result<Arc<Entry>, StoreError> {
         let place = self.range.rest_of(&record.key).unwrap_or_default();
-        if let Some(write) = self.pending.take(place, &record.value) {
+        if let Some(write) = self.pending.find(place, &record.value) {
             return Ok(write.commit(record.revision));
         }
         // Whoever asks for the object or a list with it gets the same error.

@@ -155,12 +155,22 @@ impl WatchCache {
         self.state.read().get(namespace, name)
     }
 
+    /// The same, or a later state that this server has written.
+    pub(crate) fn get_own(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Entry>>, StoreError> {
+        match self.pending.latest(&place(namespace, name)) {
+            Some(written) if written.revision > self.revision() => Ok(Some(written)),
+            _ => self.get(namespace, name),
+        }
+    }
+
     /// The best guess at the stored object, for a compare-and-swap. It may be ahead of the cache.
     pub fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
-        let written = self.pending.latest(&place(namespace, name));
-        let written = written.filter(|entry| entry.revision > self.revision());
         // One that cannot be read here may be mended in the store by now.
-        written.or_else(|| self.get(namespace, name).ok().flatten())
+        self.get_own(namespace, name).ok().flatten()
     }
 
     /// Encodes an object, in its storage version, that the caller is about to write.

@@ -1,8 +1,8 @@
 //! This server's own writes, from their encoding until the store's watch delivers them.
 //!
 //! The feed takes the entry from here instead of decoding the same bytes again, and the next update
-//! of the object starts from it instead of a version that is known to conflict. Readers never see
-//! these entries, and forgetting one only costs time.
+//! of the object starts from it instead of a version that is known to conflict. Admission reads them,
+//! too. Clients never see these entries.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -64,11 +64,10 @@ impl PendingWrites {
         write
     }
 
-    /// Removes the write of exactly these bytes.
-    pub(super) fn take(&self, place: &str, stored: &[u8]) -> Option<Arc<PendingWrite>> {
-        let mut writes = self.0.lock();
-        let at = writes.iter().position(|write| write.is(place, stored))?;
-        writes.remove(at)
+    /// The write of exactly these bytes. It stays until the cache has it, so that it is always in one
+    /// of the two.
+    pub(super) fn find(&self, place: &str, stored: &[u8]) -> Option<Arc<PendingWrite>> {
+        self.0.lock().iter().find(|write| write.is(place, stored)).cloned()
     }
 
     /// The last committed write of an object.
@@ -106,8 +105,9 @@ mod tests {
         assert_eq!(pending.latest("n/x"), None);
         let entry = won.commit(Revision(7));
         assert_eq!(pending.latest("n/x").unwrap().object()["data"]["a"], "won");
-        assert!(pending.take("n/y", &won.stored()).is_none());
-        assert_eq!(pending.take("n/x", &won.stored()).unwrap().commit(Revision(7)), entry);
+        assert!(pending.find("n/y", &won.stored()).is_none());
+        assert_eq!(pending.find("n/x", &won.stored()).unwrap().commit(Revision(7)), entry);
+        assert_eq!(pending.latest("n/x"), Some(entry), "the cache does not have it yet");
         assert_eq!(won.commit(Revision(9)).object()["metadata"]["resourceVersion"], "9");
         drop(lost);
         pending.prune(Revision(7));

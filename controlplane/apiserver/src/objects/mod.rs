@@ -36,7 +36,7 @@ pub trait Objects: Send + Sync {
         Box::pin(std::future::ready(Ok(by_rules(from, to, object))))
     }
 
-    /// An object, as fresh as the watch cache.
+    /// An object, as fresh as the watch cache and this server's own updates.
     fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
 
     /// An object, as the store has it now.

@@ -29,7 +29,8 @@ impl Objects for Registry {
 
     fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>> {
         Box::pin(async move {
-            let entry = self.cache_named(at.group, at.plural).await?.get(at.namespace, at.name)?;
+            let cache = self.cache_named(at.group, at.plural).await?;
+            let entry = cache.get_own(at.namespace, at.name)?;
             // Admission reads these for nearly every write.
             let is_hot = matches!(at.plural, "namespaces" | "serviceaccounts");
             Ok(entry.map(|entry| if is_hot { entry.shared() } else { Arc::new(entry.object()) }))
