@@ -8,6 +8,7 @@
 use std::fmt::Write as _;
 
 use http::Method;
+use kijabi_meta::selector::FieldSelector;
 use percent_encoding::percent_decode_str;
 
 /// Longest namespace or object name in a path.
@@ -183,15 +184,15 @@ impl RequestInfo {
     /// The name that `fieldSelector=metadata.name=x` asks for, so that a right on one name suffices.
     /// Of several terms the least counts, because Kubernetes sorts them.
     fn name_in_field_selector(&self) -> String {
-        let selector = self.query.get("fieldSelector").unwrap_or_default();
-        selector
-            .split(',')
-            .filter_map(|term| term.strip_prefix("metadata.name="))
-            .min()
-            .map(|value| value.strip_prefix('=').unwrap_or(value))
-            .filter(|name| is_path_segment(name))
+        let selector = self.field_selector();
+        let name = selector.required_value("metadata.name");
+        name.filter(|name| is_path_segment(name)).unwrap_or_default().to_owned()
+    }
+
+    /// The field selector as handlers read it; one that they refuse selects everything.
+    pub(crate) fn field_selector(&self) -> FieldSelector {
+        FieldSelector::parse(self.query.get("fieldSelector").unwrap_or_default())
             .unwrap_or_default()
-            .to_owned()
     }
 
     /// `resource` or `resource/subresource`, as authorization rules name it.

@@ -37,6 +37,11 @@ def grant(call, user, **rule):
     ("method", "path", "code"),
     [
         ("GET", f"{API}/pods{BY_NAME}own", 200),
+        ("GET", f"{API}/pods{BY_NAME}own&watch=1&timeoutSeconds=1", 200),
+        ("GET", f"{API}/pods{BY_NAME}other&watch=1&timeoutSeconds=1", 403),
+        ("GET", f"{API}/pods?fieldSelector=spec.nodeName%3D%3Dn1", 200),
+        ("GET", f"{API}/pods?fieldSelector=spec.nodeName!%3Dn1", 403),
+        ("GET", f"{API}/pods?fieldSelector=status.phase!%3Da%5C,spec.nodeName%3Dn1", 403),
         ("GET", f"{API}/pods{BY_NAME}other", 403),
         ("GET", f"{API}/pods{BY_NAME}absent", 403),
         ("GET", f"/api/v1/pods{BY_NAME}own", 403),
@@ -55,6 +60,12 @@ def test_of_two_names_in_a_selector_the_least_counts(call):
     eventually(lambda: call("GET", f"{API}/pods{BY_NAME}other", user="lister").code == 200)
     assert call("GET", f"{API}/pods{BY_NAME}own,metadata.name%3Dother", user="lister").body["items"] == []
     assert call("GET", f"{API}/pods{BY_NAME}other,metadata.name%3Dabsent", user="lister").code == 403
+
+
+def test_a_name_with_a_comma_is_authorized_whole(call):
+    grant(call, "comma", apiGroups=["*"], resources=["clusterroles"], verbs=["list"], resourceNames=["a,b"])
+    eventually(lambda: call("GET", f"{RBAC}/clusterroles{BY_NAME}a%5C,b", user="comma").code == 200)
+    assert call("GET", f"{RBAC}/clusterroles{BY_NAME}a", user="comma").code == 403
 
 
 def test_empty_rules_in_place_of_none_are_no_escalation(call):

@@ -5,6 +5,7 @@
 //! believed after they have caught up with the store.
 
 use futures::future::BoxFuture;
+use kijabi_meta::equality;
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin};
@@ -145,13 +146,11 @@ fn is_upkeep(old: &Value, new: &Value) -> bool {
                 metadata.remove(field);
             }
         }
-        // An empty list of rules is the same as none.
-        if object["rules"].as_array().is_some_and(Vec::is_empty) {
-            object["rules"] = Value::Null;
-        }
         object
     };
-    rest(old) == rest(new)
+    let (old, new) = (rest(old), rest(new));
+    let mut fields = [&old, &new].into_iter().filter_map(Value::as_object).flatten();
+    !fields.any(|(field, _)| equality::changed(&new, &old, field))
 }
 
 #[cfg(test)]

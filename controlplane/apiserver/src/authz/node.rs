@@ -4,6 +4,7 @@
 //! admission's part. A newcomer's trap: a list or watch is only allowed with a selector that can
 //! match nothing but the node's own, so the selector is part of the decision.
 
+use kijabi_meta::selector::FieldTerm;
 use kijabi_meta::well_known::NODE_LABEL;
 use serde_json::Value;
 
@@ -93,11 +94,8 @@ fn manages_own(info: &RequestInfo, node: &str) -> bool {
 }
 
 fn selects_node(info: &RequestInfo, node: &str) -> bool {
-    let selector = info.query.get("fieldSelector").unwrap_or_default();
-    selector
-        .split(',')
-        .filter_map(|term| term.strip_prefix("spec.nodeName="))
-        .any(|value| value.strip_prefix('=').unwrap_or(value) == node)
+    let is_node = |term: &FieldTerm| term.field == "spec.nodeName" && term.value == node;
+    info.field_selector().terms.iter().any(|term| !term.negated && is_node(term))
 }
 
 /// Whether a volume is one of the node's own folders, or a pod of the node uses it.
