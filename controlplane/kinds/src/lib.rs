@@ -14,6 +14,6 @@ mod update;
 
 pub use kijabi_cel as cel;
 pub use kijabi_model::{
-    Object, codec, field, managed, name, objectmeta, patch, quantity, quota, schema, selector,
-    well_known,
+    Object, codec, equality, field, managed, name, objectmeta, patch, quantity, quota, schema,
+    selector, well_known,
 };

@@ -70,8 +70,8 @@ impl Pruner {
         fields.retain(|name, value| {
             if has_metadata && META.contains(&name.as_str()) {
                 // That of the whole object was brought to its form when it was read.
-                if !self.trail.path().is_empty() {
-                    normalize_metadata(name, value);
+                if name == "metadata" && !self.trail.path().is_empty() {
+                    self.metadata(value);
                 }
                 return true;
             }
@@ -98,18 +98,19 @@ impl Pruner {
             is_known
         });
     }
-}
 
-/// Brings metadata to the form that Go would write; one that is malformed is found by validation.
-fn normalize_metadata(name: &str, value: &mut Value) {
-    if name != "metadata" {
-        return;
-    }
-    let known = table::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
-    if let Some(known) = known
-        && let Ok(normal) = codec::normal(value.clone(), known)
-    {
+    /// Brings metadata to the form that Go would write; one that is malformed is found by validation.
+    fn metadata(&mut self, value: &mut Value) {
+        let known = table::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
+        let Some(Ok(normal)) = known.map(|known| codec::normal(value.clone(), known)) else {
+            return;
+        };
         *value = normal.object;
+        let reports = normal.strict.iter();
+        let unknown =
+            reports.filter_map(|one| one.strip_prefix("unknown field \"")?.strip_suffix('"'));
+        let paths = unknown.map(|field| format!("{}.metadata.{field}", self.trail.path()));
+        self.gone.extend(paths.take(REPORTED_MAX.saturating_sub(self.gone.len())));
     }
 }
 

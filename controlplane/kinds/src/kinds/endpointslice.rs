@@ -1,7 +1,7 @@
 //! EndpointSlices.
 //!
 //! Owns: the rules of discovery.k8s.io/v1 EndpointSlice. Must not know: which service a slice
-//! belongs to. A newcomer's trap: the generation grows with anything but metadata.
+//! belongs to. A newcomer's trap: the generation grows with labels, and with anything but metadata.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -36,12 +36,12 @@ impl Strategy for EndpointSlice {
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
+        let fields = ["addressType", "endpoints", "ports", "metadata.labels"];
+        let changed = fields.iter().any(|field| equality::changed(object, old, field));
+        bump_generation_if(changed, object, old);
         if equality::changed(object, old, "endpoints") {
             drop_topology(object);
         }
-        let fields = ["addressType", "endpoints", "ports"];
-        let changed = fields.iter().any(|field| equality::changed(object, old, field));
-        bump_generation_if(changed, object, old);
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {

@@ -15,6 +15,7 @@ pub mod yaml_write;
 use serde_json::Value;
 
 pub use typed::untyped;
+pub(crate) use typed::zero;
 pub use typed::{Decoded, normal};
 
 use crate::schema::{self, Type};

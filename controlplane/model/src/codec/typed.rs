@@ -363,7 +363,7 @@ fn is_written_when_absent(field: &Field) -> bool {
 }
 
 /// What Go writes for a value that was never set.
-pub(super) fn zero(element: &Element) -> Value {
+pub(crate) fn zero(element: &Element) -> Value {
     if element.pointer {
         return Value::Null;
     }

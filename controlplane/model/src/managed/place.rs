@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::set::PathElement;
+use crate::codec::zero;
 use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 /// A place in the schema.
@@ -94,7 +95,11 @@ impl<'a> Place<'a> {
     /// The default of a field of an item, which counts where the item leaves out a key.
     fn default_of(self, name: &str) -> Option<Value> {
         match self.field(name).0? {
-            Self::Field(field) => field.default.and_then(|text| serde_json::from_str(text).ok()),
+            Self::Field(Field { default: Some(text), .. }) => serde_json::from_str(text).ok(),
+            // In Kubernetes' schema, what Go always writes has its zero as the default.
+            Self::Field(field) if !field.omit_empty && !field.element.pointer => {
+                Some(zero(&field.element))
+            }
             Self::Custom(schema) => schema.get("default").cloned(),
             _ => None,
         }

@@ -57,13 +57,17 @@ DOCUMENTED = {
     "`/openapi/v3/`": r"^OBJECT path /openapi/v3/ \| =404 \| =200",
     "an unknown key in the audit policy": r"^STRICT --audit-policy-file: an unknown key",
     "odd paths": r"\| 400 invalid name or namespace",
-    "an empty list or map": r"^OBJECT .* \| \S+=null \| \S+=\[\]$|^(LAX|OBJECT|MANAGED) [^|]*(=\[\]|=\{\}|caBundle=\"\"|managedFields: \[\]\}*) \| "
-    r"(422 .*(cannot be set|may not be set for Res|at least one Policy|is immutable when)|.metadata.generation=2|.metadata.managedFields=<absent>|=\[\"m \"\])",
+    "an empty list or map": r"^OBJECT .* \| \S+=null \| \S+=\[\]$|^(LAX|OBJECT|MANAGED) [^|]*(=\[\]|=\{\}|caBundle=\"\") \| "
+    r"(422 .*(cannot be set|may not be set for Res|at least one Policy|is immutable when)|.metadata.generation=2|.metadata.managedFields=<absent>)",
     "status that controllers write": r"^OBJECT policy .* \| .status.observedGeneration=<absent>|^(OBJECT|MANAGED) cidr .*(service-cidr-finalizer|Service CIDR is ready)|^OBJECT cidr delete",
     "node ports in a dry run": r"^(STRICT|FIELDS) svc.*ort=.*provided port is not in the valid range",
     "requests that Kubernetes answers with 500": r"^(CODE|LAX) .* \| 500 .* \| (4\d\d |200$)",
     "a patch with another `uid`": r"^CODE .*uid: other.*Precondition failed: UID",
     "replicas that nobody owns": r"^OBJECT owners after scale|^LAX .*before-first-apply|^MANAGED Deployment .*/scale",
+    "`managedFields: []`": r"^(OBJECT managedFields: \[\] \| =\[\]|MANAGED built-in \S+ \{metadata: \{managedFields: \[\]\}\} \| \S+=<absent>)",
+    "a valid object that field management cannot read": r"^MANAGED (account \w+ secrets|value [^|]*(X-int-or-string: true, type: string|X-list-type: set))"
+    r"[^|]* \| .metadata.managedFields=<absent> ",
+    "a stored value that fails a newer CEL rule": r"^WARNING ratchet .*failed rule.* \| \[\]$",
     "an apply to the status of": r"^STRICT Service .*/status.* \| 201 \| 404",
     "the QoS class": r"^OBJECT .*resources.*qosClass=BestEffort \| .status.qosClass=Burstable",
     "quirks of Go's libraries": r"multipleOf: |for format (hostname|email)|\(a\{40\}\)\{40\}|value (\[1, )?1\.0\b|(replicas|value): [12]\.0\}"
