@@ -17,7 +17,9 @@ use crate::request::RequestInfo;
 use crate::user::{MASTERS, User};
 
 pub(crate) const USER: &str = "system:apiserver";
-const USER_AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver");
+/// Its user agent, and so the manager of the fields that it sets.
+pub(crate) const PROGRAM: &str = "kube-apiserver";
+const USER_AGENT: HeaderValue = HeaderValue::from_static(PROGRAM);
 
 /// A request that was not answered with success.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -86,7 +86,6 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
 }
 
 async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> anyhow::Result<i32> {
-    let prepared = args.from.as_deref().map(Saved::read).transpose()?;
     let socket_file = data.join("store.sock");
     let socket = format!("unix://{}", socket_file.display());
     let pki = data.join("pki");
@@ -112,10 +111,14 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
             vec!["ServiceAccount".into(), "StorageObjectInUseProtection".into()];
     }
     let starting = tasks::spawn("store", Member::start(store));
-    let (member, server) = if let Some(prepared) = prepared {
+    let (member, server) = if let Some(path) = &args.from {
+        let read = Saved::read(path);
         let member = starting.await??;
         let server = async {
-            prepared.restore(&socket, &pki).await.context("cannot load the saved cluster")?;
+            let (prepared, is_whole) = read?;
+            let restored = prepared.restore(&socket, &pki).await;
+            is_whole.await?;
+            restored.context("cannot load the saved cluster")?;
             anyhow::Ok(ApiServer::start(config).await?)
         };
         (member, server.await)

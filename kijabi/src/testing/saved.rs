@@ -11,6 +11,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -18,6 +19,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const MAGIC: &str = "kijabi-test-cluster ";
 const FORMAT: u32 = 1;
+const CUT: &str = "it is cut short or damaged";
 /// The first pair has this name, which is also that of its file among the certificates.
 const TOKEN_KEY: &str = "sa.key";
 const OBJECTS_START: &[u8] = b"/registry/";
@@ -39,18 +41,16 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Reads a file. The error is one line that names it.
-    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let read = || {
-            let mut bytes = beginning(path)?;
-            if bytes == MAGIC.as_bytes() {
-                bytes.clear();
-                File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-            }
-            ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB");
-            Self::decode(&bytes.into())
-        };
-        read().with_context(|| format!("cannot start from {}", path.display()))
+    /// Reads a file, and returns the check of its sum, which runs meanwhile: it takes as long as loading
+    /// the objects. Each error is one line that names the file.
+    pub(super) fn read(
+        path: &Path,
+    ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Result<()>>)> {
+        let named = || format!("cannot start from {}", path.display());
+        let bytes = content(path).with_context(named)?;
+        let saved = Self::decode(&bytes).with_context(named)?;
+        let checking = tasks::blocking(move || check_sum(&bytes));
+        Ok((saved, async move { checking.await?.with_context(named) }))
     }
 
     /// Writes a file that only its owner may read, whole or not at all.
@@ -80,7 +80,6 @@ impl Saved {
     }
 
     fn decode(bytes: &Bytes) -> anyhow::Result<Self> {
-        const CUT: &str = "it is cut short or damaged";
         ensure!(!MAGIC.as_bytes().starts_with(bytes), CUT);
         let rest = bytes.strip_prefix(MAGIC.as_bytes()).context("it is not a saved cluster")?;
         let digits = rest.iter().position(|byte| *byte == b'\n').context(CUT)?;
@@ -92,7 +91,7 @@ impl Saved {
         );
         let (start, end) =
             (MAGIC.len() + digits + 1, bytes.len().saturating_sub(SHA256_OUTPUT_LEN));
-        ensure!(start <= end && digest(&SHA256, &bytes[..end]).as_ref() == &bytes[end..], CUT);
+        ensure!(start <= end, CUT);
         let (mut rest, mut objects) = (bytes.slice(start..end), Vec::new());
         let (name, token_key) = pair(&mut rest).context(CUT)?;
         ensure!(name == TOKEN_KEY, CUT);
@@ -155,6 +154,23 @@ pub(super) fn check_target(path: &Path) -> anyhow::Result<()> {
     }
 }
 
+fn content(path: &Path) -> anyhow::Result<Bytes> {
+    let mut bytes = beginning(path)?;
+    if bytes == MAGIC.as_bytes() {
+        let file = File::open(path)?;
+        bytes = Vec::with_capacity(file.metadata()?.len().min(FILE_BYTES_MAX) as usize + 1);
+        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    }
+    ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than 1 GiB");
+    Ok(bytes.into())
+}
+
+fn check_sum(bytes: &[u8]) -> anyhow::Result<()> {
+    let (content, sum) = bytes.split_last_chunk::<SHA256_OUTPUT_LEN>().context(CUT)?;
+    ensure!(digest(&SHA256, content).as_ref() == sum, CUT);
+    Ok(())
+}
+
 fn beginning(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
@@ -199,9 +215,11 @@ mod tests {
         let objects = vec![("/registry/a".into(), "{}".into()), ("/registry/b".into(), "".into())];
         let saved = Saved { token_key: "key".into(), objects };
         let bytes = Bytes::from(saved.encode());
-        assert_eq!(Saved::decode(&bytes).unwrap(), saved);
+        let read =
+            |bytes: Bytes| Saved::decode(&bytes).and_then(|it| check_sum(&bytes).map(|()| it));
+        assert_eq!(read(bytes.clone()).unwrap(), saved);
         for length in 0..bytes.len() {
-            let error = Saved::decode(&bytes.slice(..length)).unwrap_err();
+            let error = read(bytes.slice(..length)).unwrap_err();
             assert_eq!(error.to_string(), "it is cut short or damaged", "{length}");
         }
     }

@@ -172,9 +172,11 @@ def test_clusters_start_from_a_saved_one(tmp_path):
     assert throwaway(tmp_path, "--controllers=none", "--save=saved", script="false").returncode == 1
     assert (tmp_path / "saved").read_bytes() == saved
     (tmp_path / "short").write_bytes(saved[:-1000])
+    (tmp_path / "damaged").write_bytes(saved.replace(b"Boat", b"Goat", 1))
     (tmp_path / "new").write_bytes(saved.replace(b" 1\n", b" 2\n", 1))
     for flag, file, why in [
         ("--from", "short", "cut short"),
+        ("--from", "damaged", "damaged"),
         ("--from", "new", "a newer Kijabi"),
         ("--from", "crd.json", "not a saved cluster"),
         ("--save", "crd.json", "not a saved cluster"),

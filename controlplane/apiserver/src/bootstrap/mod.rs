@@ -8,6 +8,7 @@
 mod peers;
 mod policy;
 mod priority;
+mod seed;
 mod servers;
 mod service;
 mod storage;
@@ -140,7 +141,7 @@ impl Bootstrap {
         let (plan, namespaces) = tokio::join!(OptionFuture::from(plan), namespaces);
         namespaces.into_iter().collect::<Result<(), _>>()?;
         // A new cluster has no pod that could come too early, and no webhook.
-        let is_new = matches!(&plan, Some(Ok(plan)) if plan.is_new_cluster);
+        let is_new = matches!(&plan, Some(Ok(policy::Plan::NewCluster { .. })));
         let (at_once, servers) = if is_new { (servers, None) } else { (None, servers) };
         let service = async {
             service::ensure(&self.client, self.service_address, self.port).await?;
@@ -182,7 +183,7 @@ impl Bootstrap {
         plan: Option<Result<policy::Plan, Refused>>,
     ) -> Result<(), Refused> {
         let Some(plan) = plan.transpose()? else { return Ok(()) };
-        let policy = policy::reconcile(&self.client, plan);
+        let policy = policy::reconcile(&self.client, &self.store, plan);
         let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
         policy.and(priorities)
     }

@@ -7,50 +7,76 @@ use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::tasks;
 use serde_json::Value;
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::seed::Seed;
 use crate::authz::defaults::{self, AUTOUPDATE, GROUP};
 use crate::authz::rule::{Rule, missing};
 use crate::limits::BOOTSTRAP_WRITES;
 use crate::loopback::{Loopback, Refused};
+use crate::storage::Client;
 
 /// What is to be done with an object.
 #[derive(Debug, PartialEq)]
-enum ReconcileStep {
+pub(super) enum ReconcileStep {
     Create,
     Update(Value),
     Recreate,
 }
 
-/// The steps that bring the policy in line, each with the object as it is wanted.
+/// What brings the policy in line.
 #[derive(Debug)]
-pub(super) struct Plan {
-    steps: Vec<(ReconcileStep, Value)>,
+pub(super) enum Plan {
     /// There is no role and no binding at all.
-    pub(super) is_new_cluster: bool,
+    NewCluster { seed: JoinHandle<Option<Seed>>, with_extras: bool },
+    /// Each step with the object as it is wanted.
+    Steps(Vec<(ReconcileStep, Value)>),
 }
 
-/// Compares the policy with what is there. Objects that Kubernetes does not have count only
-/// `with_extras`.
-pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, Refused> {
-    // Before the first wait for the store, which may still be opening its files.
+/// Objects that Kubernetes does not have count only `with_extras`.
+fn wanted(with_extras: bool) -> Vec<Value> {
     let mut wanted = defaults::objects();
     wanted.retain(|object| with_extras || !defaults::is_extra(object));
+    wanted
+}
+
+/// Compares the policy with what is there.
+pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, Refused> {
+    // Beside the first wait for the store, which may still be opening its files.
+    let seed = tasks::blocking(move || Seed::new(wanted(with_extras)));
     let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
         .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
     let present = try_join_all(paths.iter().map(|path| client.list(path))).await?;
-    let steps = wanted.into_iter().filter_map(|wanted| {
+    if present.iter().all(Vec::is_empty) {
+        return Ok(Plan::NewCluster { seed, with_extras });
+    }
+    let steps = wanted(with_extras).into_iter().filter_map(|wanted| {
         let there = present.iter().flatten().find(|one| is_at(one, &wanted));
         Some((step(there, &wanted)?, wanted))
     });
-    Ok(Plan { steps: steps.collect(), is_new_cluster: present.iter().all(Vec::is_empty) })
+    Ok(Plan::Steps(steps.collect()))
 }
 
 /// Carries the plan out.
-pub(super) async fn reconcile(client: &Loopback, plan: Plan) -> Result<(), Refused> {
+pub(super) async fn reconcile(
+    client: &Loopback,
+    store: &Client,
+    plan: Plan,
+) -> Result<(), Refused> {
+    let steps = match plan {
+        Plan::Steps(steps) => steps,
+        Plan::NewCluster { seed, with_extras } => {
+            if let Ok(Some(seed)) = seed.await
+                && seed.write(store).await
+            {
+                return Ok(());
+            }
+            wanted(with_extras).into_iter().map(|one| (ReconcileStep::Create, one)).collect()
+        }
+    };
     // Many at once, each a task: they use all cores, and the store syncs once for what comes together.
-    let writes = stream::iter(plan.steps).map(|(step, wanted)| {
+    let writes = stream::iter(steps).map(|(step, wanted)| {
         let client = client.clone();
         let write = async move { carry_out(&client, &wanted, step).await };
         AbortOnDropHandle::new(tasks::detach("bootstrap-write", write))

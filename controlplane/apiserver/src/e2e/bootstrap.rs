@@ -1,8 +1,12 @@
 //! What a server creates by itself, and when it is healthy and ready.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 
 use super::{Client, Cluster, config};
+use crate::authz::defaults;
+use crate::handler::meta;
 use crate::pki::{Pki, PkiOptions};
 use crate::{ApiServer, ClusterDefaults};
 
@@ -43,6 +47,33 @@ async fn a_bare_server_creates_nothing_of_its_own() {
     let slis = admin.get("/metrics/slis").await.1;
     let line = r#"kubernetes_healthcheck{name="etcd",type="readyz"} 1"#;
     assert!(slis.as_str().unwrap().contains(line), "{slis}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_policy_of_a_new_cluster_is_what_creates_would_store() {
+    let cluster = Cluster::start(|_| {}).await;
+    let client = cluster.server.loopback();
+    let mut versions = BTreeSet::new();
+    for object in defaults::objects() {
+        let (kind, name) = (object["kind"].as_str().unwrap(), meta(&object, "name"));
+        let within = match meta(&object, "namespace") {
+            "" => String::new(),
+            namespace => format!("namespaces/{namespace}/"),
+        };
+        let all = format!("/apis/{}/v1/{within}{}s", defaults::GROUP, kind.to_lowercase());
+        let path = format!("{all}/{name}");
+        let mut seeded = client.get(&path).await.unwrap().unwrap();
+        client.delete(&path).await.unwrap();
+        client.ensure(&all, &object).await.unwrap();
+        let created = client.get(&path).await.unwrap().unwrap();
+        versions.insert(meta(&seeded, "resourceVersion").to_owned());
+        for own in ["uid", "resourceVersion", "creationTimestamp", "managedFields/0/time"] {
+            let at = format!("/metadata/{own}");
+            *seeded.pointer_mut(&at).unwrap() = created.pointer(&at).unwrap().clone();
+        }
+        assert_eq!(seeded, created);
+    }
+    assert!(versions.len() < 10, "written one by one: {versions:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,8 @@
 
 use http::StatusCode;
 use kijabi_common::rng;
-use kijabi_meta::objectmeta;
+use kijabi_meta::kind::Kind;
+use kijabi_meta::{codec, objectmeta};
 use serde_json::Value;
 
 use super::change::{self, Stored};
@@ -167,6 +168,16 @@ impl Handlers {
             }
         }
     }
+}
+
+/// One of the server's own objects as a create by `manager` stores it, without admission and checks.
+pub(crate) fn as_created(kind: &Kind, object: Value, manager: &str) -> Value {
+    let mut object = codec::normalized(object, kind.schema_type());
+    kind.rules().default(&mut object);
+    managed::created_by(kind, manager, &mut object);
+    fill_metadata(&mut object);
+    kind.rules().prepare_create(&mut object);
+    object
 }
 
 fn exists(call: &Call, name: &str, there: &Stored) -> ApiError {

@@ -30,6 +30,13 @@ pub(super) fn created(call: &Call, options: &WriteOptions, object: &mut Value) {
     });
 }
 
+/// The same without a request.
+pub(super) fn created_by(kind: &Kind, manager: &str, object: &mut Value) {
+    with_write_by(kind, "", manager, |rules, write| {
+        managed::track_update(rules, &empty(kind), object, write);
+    });
+}
+
 /// Attributes what differs between the present and the wished object.
 pub(super) fn updated(call: &Call, options: &WriteOptions, old: &Value, new: &mut Value) {
     with_write(call, options, |rules, write| managed::track_update(rules, old, new, write));
@@ -64,18 +71,20 @@ pub(super) fn with_write<T>(
     options: &WriteOptions,
     act: impl FnOnce(Rules<'_>, &Write<'_>) -> T,
 ) -> T {
-    let manager = call.manager(&options.field_manager);
-    let api_version = call.kind.api_version();
-    let write = Write {
-        manager: &manager,
-        api_version: &api_version,
-        subresource: call.subresource(),
-        time: now(),
-        reset: reset_fields(&call.kind, call.subresource()),
-    };
-    let rules = match &call.kind.custom {
+    with_write_by(&call.kind, call.subresource(), &call.manager(&options.field_manager), act)
+}
+
+fn with_write_by<T>(
+    kind: &Kind,
+    subresource: &str,
+    manager: &str,
+    act: impl FnOnce(Rules<'_>, &Write<'_>) -> T,
+) -> T {
+    let (api_version, reset) = (&kind.api_version(), reset_fields(kind, subresource));
+    let write = Write { manager, api_version, subresource, time: now(), reset };
+    let rules = match &kind.custom {
         Some(custom) => Rules::Custom(custom.schema()),
-        None => Rules::Known(call.kind.schema_type()),
+        None => Rules::Known(kind.schema_type()),
     };
     act(rules, &write)
 }

@@ -43,6 +43,7 @@ use kijabi_common::{clock, rng};
 use kijabi_meta::kind::{Kind, KindRef};
 use serde_json::Value;
 
+pub(crate) use self::create::as_created;
 use crate::admission::{Attributes, Chain, Operation};
 use crate::authn::Bearers;
 use crate::authz::Authorizer;
@@ -361,7 +362,7 @@ fn new_uid() -> String {
 }
 
 /// A text of the object's metadata, empty if it is not there.
-fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+pub(crate) fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     object
         .get("metadata")
         .and_then(|one| one.get(field))

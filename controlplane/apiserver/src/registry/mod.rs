@@ -185,8 +185,10 @@ impl Registry {
                 }
                 stays
             });
+            // As in Kubernetes, a server that starts does not read all custom resources.
+            let is_start = *self.served.borrow() == 0;
             for (prefix, running) in fresh {
-                let is_eager = caches.len() < EAGER_CACHES_MAX;
+                let is_eager = !is_start && caches.len() < EAGER_CACHES_MAX;
                 let running = caches.entry(prefix).or_insert(running);
                 if is_eager {
                     running.start_custom(self.owner);

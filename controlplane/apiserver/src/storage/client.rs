@@ -281,14 +281,38 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
-        let value = self.seal(|| key.bytes(), value)?;
-        let put = PutRequest {
+        self.swap(key, expected, self.put(key, value, lease)?).await
+    }
+
+    /// Writes objects of one resource at one revision, unless one of them is there; whether it did.
+    pub(crate) async fn create_all(&self, objects: &[(Key, Vec<u8>)]) -> Result<bool, StoreError> {
+        let Some((first, _)) = objects.first() else { return Ok(true) };
+        let mut request = TxnRequest::default();
+        for (key, value) in objects {
+            request.compare.push(self.is_at(key, Revision(0)));
+            request.success.push(RequestOp { request: Some(self.put(key, value.clone(), 0)?) });
+        }
+        Ok(self.send(first, request).await?.succeeded)
+    }
+
+    fn put(
+        &self,
+        key: &Key,
+        value: Vec<u8>,
+        lease: i64,
+    ) -> Result<request_op::Request, StoreError> {
+        let (key, value) = (self.outer(key.bytes()), self.seal(|| key.bytes(), value)?.into());
+        Ok(request_op::Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
+    }
+
+    fn is_at(&self, key: &Key, expected: Revision) -> Compare {
+        Compare {
+            result: compare::CompareResult::Equal.into(),
+            target: compare::CompareTarget::Mod.into(),
             key: self.outer(key.bytes()),
-            value: value.into(),
-            lease,
+            target_union: Some(compare::TargetUnion::ModRevision(expected.0)),
             ..Default::default()
-        };
-        self.swap(key, expected, request_op::Request::RequestPut(put)).await
+        }
     }
 
     /// Removes the object if its last write was `expected`.
@@ -303,14 +327,7 @@ impl Client {
         expected: Revision,
         write: request_op::Request,
     ) -> Result<Cas, StoreError> {
-        let unchanged = Compare {
-            result: compare::CompareResult::Equal.into(),
-            target: compare::CompareTarget::Mod.into(),
-            key: self.outer(key.bytes()),
-            target_union: Some(compare::TargetUnion::ModRevision(expected.0)),
-            ..Default::default()
-        };
-        let response = self.txn(key, unchanged, write).await?;
+        let response = self.txn(key, self.is_at(key, expected), write).await?;
         if response.succeeded {
             return Ok(Cas::Done(revision_of(response.header.as_ref())));
         }
@@ -366,6 +383,11 @@ impl Client {
             success: writes.map(|write| RequestOp { request: Some(write) }).collect(),
             failure: vec![RequestOp { request: Some(read) }],
         };
+        self.send(key, request).await
+    }
+
+    /// Sends a transaction to the store that holds `key`.
+    async fn send(&self, key: &Key, request: TxnRequest) -> Result<TxnResponse, StoreError> {
         let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             let request = timed(request.clone());
