@@ -304,7 +304,15 @@ pub(crate) async fn upload_certs(
         data: Some(sealed::seal(pki, key)?),
         ..Secret::default()
     };
-    apply(secrets, &certs).await
+    // Not an apply: that would keep the owner of an upload by kubeadm, and expire with it.
+    let params = kube::api::PostParams::default();
+    let written = match secrets.create(&params, &certs).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => {
+            secrets.replace("kubeadm-certs", &params, &certs).await
+        }
+        created => created,
+    };
+    written.map(drop).context("cannot write kubeadm-certs")
 }
 
 /// Fetches those keys into `pki`.

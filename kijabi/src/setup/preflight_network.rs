@@ -68,8 +68,8 @@ fn in_pod_range(overlap: &Overlap, pods: &str) -> String {
             "if it is left from another pod network, reboot or run `ip link delete {device}`"
         ),
         None => "if it is left from another pod network, reboot".to_owned(),
-        Some(_) => "create the cluster with another range, such as `kijabi init \
-                    --pod-network-cidr 10.42.0.0/16`"
+        Some(_) => "if it is a route left from another pod network, reboot; otherwise create the \
+                    cluster with another range, such as `kijabi init --pod-network-cidr 10.42.0.0/16`"
             .to_owned(),
     };
     format!("{} overlaps the pod range {pods}; {remedy}", place(overlap))

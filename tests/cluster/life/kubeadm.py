@@ -207,7 +207,5 @@ class Kubeadm:
         lines = re.findall("kubeadm join .*", self._said.replace("\\\n", ""))
         [line] = [it for it in lines if ("--control-plane" in it) == as_master]
         paste(machine, f"{line} --patches patches --ignore-preflight-errors all")
-        # It expires two hours after `kubeadm init`.
-        self.api.within("kube-system").secrets.delete("kubeadm-certs")
         self._connect(machine)
         return machine
