@@ -45,6 +45,7 @@ mod outbound;
 pub mod registry;
 pub mod request;
 pub mod router;
+mod seed;
 pub mod server;
 pub mod status;
 pub mod storage;

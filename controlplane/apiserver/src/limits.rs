@@ -87,7 +87,7 @@ pub const CONVERTED_BYTES_MAX: usize = 32 << 20;
 pub const OUTBOUND_IDLE_MAX: usize = 32;
 /// Single rights that the rules of a role may give if its author has to hold them all.
 pub const ESCALATION_RIGHTS_MAX: usize = 20_000;
-/// Objects of the bootstrap policy that are written at the same time, or in one transaction.
+/// The server's own objects that are written at the same time, or in one transaction.
 pub const BOOTSTRAP_WRITES: usize = 64;
 /// How often the charges of a namespace are written anew when others change its quotas meanwhile.
 pub const QUOTA_TRIES_MAX: usize = 64;

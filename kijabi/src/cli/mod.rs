@@ -16,6 +16,7 @@ pub(crate) mod plugin_flags;
 pub(crate) mod rotation;
 mod security;
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,12 +33,30 @@ pub(crate) use security::SecurityFlags;
 const OTHER_FLAGS: &str = "The other flags of the Kubernetes program of this name are known, too: each \
     is either met already, gets a warning, or is refused with the reason.";
 
+const LOG_VARIABLE: &str = "KIJABI_LOG";
+const LOG_DEFAULT: &str = "info";
+
+/// Parses `test-cluster …` without describing all other commands to the parser, which takes a
+/// twentieth of such a cluster's start. Help and errors are left to [`Cli`].
+pub(crate) fn test_cluster(arguments: &[OsString]) -> Option<Cli> {
+    #[derive(Parser)]
+    struct Alone {
+        #[arg(long, env = LOG_VARIABLE, default_value = LOG_DEFAULT)]
+        log: String,
+        #[command(flatten)]
+        cluster: testing::cluster::TestCluster,
+    }
+    arguments.first().filter(|first| *first == "test-cluster")?;
+    let Alone { log, cluster } = Alone::try_parse_from(arguments).ok()?;
+    Some(Cli { log, command: Command::TestCluster(cluster) })
+}
+
 /// A cluster control plane: an etcd v3 store, a Kubernetes control plane on it, and node agents.
 #[derive(Debug, Parser)]
 #[command(name = "kijabi", version, about, propagate_version = true)]
 pub(crate) struct Cli {
     /// Least severe log lines to write: error, warn, info, debug, trace, or a tracing filter.
-    #[arg(long, global = true, env = "KIJABI_LOG", default_value = "info")]
+    #[arg(long, global = true, env = LOG_VARIABLE, default_value = LOG_DEFAULT)]
     pub(crate) log: String,
     /// The role or task.
     #[command(subcommand)]

@@ -14,8 +14,9 @@ use super::{Aggregation, GROUP, PATH, PLURAL, Published, authentication};
 use crate::cache::Selection;
 use crate::discovery::priority;
 use crate::limits::BOOTSTRAP_WRITES;
-use crate::loopback::Loopback;
+use crate::loopback::{Loopback, PROGRAM};
 use crate::registry::Registry;
+use crate::seed::Seed;
 use crate::status::ApiError;
 use crate::storage::Revision;
 
@@ -69,6 +70,12 @@ impl Registration {
         let wanted = wanted(&self.registry().catalogue());
         let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
         let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
+        if present.is_empty()
+            && let Some(seed) = Seed::new(PROGRAM, wanted.values().map(|one| (kind, one.clone())))
+            && seed.write(self.registry().client()).await
+        {
+            return Ok(());
+        }
         let missing = wanted.iter().filter(|(name, _)| !present.contains(name.as_str()));
         let writes: Vec<_> = missing.map(|(_, object)| self.client.ensure(PATH, object)).collect();
         let written: Vec<_> = stream::iter(writes).buffered(BOOTSTRAP_WRITES).collect().await;

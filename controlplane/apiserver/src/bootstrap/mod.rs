@@ -8,7 +8,6 @@
 mod peers;
 mod policy;
 mod priority;
-mod seed;
 mod servers;
 mod service;
 mod storage;

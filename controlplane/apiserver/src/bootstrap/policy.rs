@@ -6,15 +6,16 @@
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kijabi_common::tasks;
+use kijabi_meta::catalogue;
 use serde_json::Value;
 use tokio::task::{JoinError, JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::seed::Seed;
 use crate::authz::defaults::{self, AUTOUPDATE, GROUP};
 use crate::authz::rule::{Rule, missing};
 use crate::limits::BOOTSTRAP_WRITES;
-use crate::loopback::{Loopback, Refused};
+use crate::loopback::{Loopback, PROGRAM, Refused};
+use crate::seed::Seed;
 use crate::storage::Client;
 
 /// What is to be done with an object.
@@ -41,10 +42,16 @@ fn wanted(with_extras: bool) -> Vec<Value> {
     wanted
 }
 
+fn seed(objects: Vec<Value>) -> Option<Seed> {
+    let with_kind =
+        |one: Value| Some((catalogue::by_kind(GROUP, "v1", one["kind"].as_str()?)?, one));
+    Seed::new(PROGRAM, objects.into_iter().map(with_kind).collect::<Option<Vec<_>>>()?)
+}
+
 /// Compares the policy with what is there.
 pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, Refused> {
     // Beside the first wait for the store, which may still be opening its files.
-    let seed = tasks::blocking(move || Seed::new(wanted(with_extras)));
+    let seed = tasks::blocking(move || seed(wanted(with_extras)));
     let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
         .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
     let present = try_join_all(paths.iter().map(|path| client.list(path))).await?;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Client, Cluster, config};
-use crate::authz::defaults;
 use crate::handler::meta;
 use crate::pki::{Pki, PkiOptions};
 use crate::{ApiServer, ClusterDefaults};
@@ -49,31 +48,59 @@ async fn a_bare_server_creates_nothing_of_its_own() {
     assert!(slis.as_str().unwrap().contains(line), "{slis}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_policy_of_a_new_cluster_is_what_creates_would_store() {
-    let cluster = Cluster::start(|_| {}).await;
-    let client = cluster.server.loopback();
-    let mut versions = BTreeSet::new();
-    for object in defaults::objects() {
-        let (kind, name) = (object["kind"].as_str().unwrap(), meta(&object, "name"));
-        let within = match meta(&object, "namespace") {
-            "" => String::new(),
-            namespace => format!("namespaces/{namespace}/"),
-        };
-        let all = format!("/apis/{}/v1/{within}{}s", defaults::GROUP, kind.to_lowercase());
-        let path = format!("{all}/{name}");
-        let mut seeded = client.get(&path).await.unwrap().unwrap();
-        client.delete(&path).await.unwrap();
-        client.ensure(&all, &object).await.unwrap();
-        let created = client.get(&path).await.unwrap().unwrap();
-        versions.insert(meta(&seeded, "resourceVersion").to_owned());
-        for own in ["uid", "resourceVersion", "creationTimestamp", "managedFields/0/time"] {
-            let at = format!("/metadata/{own}");
-            *seeded.pointer_mut(&at).unwrap() = created.pointer(&at).unwrap().clone();
+/// An object without what differs from one creation to the next, and without a status written later.
+fn lasting(mut object: Value) -> Value {
+    fn without_times(value: &mut Value) {
+        match value {
+            Value::Object(fields) => {
+                let own =
+                    ["uid", "resourceVersion", "creationTimestamp", "time", "lastTransitionTime"];
+                fields.retain(|name, _| !own.contains(&name.as_str()));
+                fields.values_mut().for_each(without_times);
+            }
+            Value::Array(items) => {
+                items.retain(|item| item["subresource"] != "status");
+                items.iter_mut().for_each(without_times);
+            }
+            _ => {}
         }
-        assert_eq!(seeded, created);
     }
-    assert!(versions.len() < 10, "written one by one: {versions:?}");
+    if object["kind"] == "FlowSchema" {
+        object["status"] = Value::Null;
+    }
+    without_times(&mut object);
+    object
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_objects_of_a_new_cluster_are_what_creates_would_store() {
+    let cluster = Cluster::start(|_| {}).await;
+    let (admin, client) = (cluster.admin(), cluster.server.loopback());
+    for (group, plural) in [
+        ("rbac.authorization", "clusterroles"),
+        ("rbac.authorization", "clusterrolebindings"),
+        ("rbac.authorization", "namespaces/kube-system/roles"),
+        ("rbac.authorization", "namespaces/kube-system/rolebindings"),
+        ("flowcontrol.apiserver", "flowschemas"),
+        ("flowcontrol.apiserver", "prioritylevelconfigurations"),
+        ("apiregistration", "apiservices"),
+    ] {
+        let all = format!("/apis/{group}.k8s.io/v1/{plural}");
+        admin.get_until(&all, |answer| answer.1["items"][0].is_object()).await;
+        let objects = client.list(&all).await.unwrap();
+        let versions: BTreeSet<_> =
+            objects.iter().map(|one| meta(one, "resourceVersion")).collect();
+        assert!(versions.len() < objects.len() || plural == "flowschemas", "{plural}: one by one");
+        for seeded in objects {
+            let mut sent = lasting(seeded.clone());
+            let manager = sent["metadata"]["managedFields"].take()[0]["manager"].take();
+            let path = format!("{all}/{}", meta(&seeded, "name"));
+            client.delete(&path).await.unwrap();
+            let target = format!("{all}?fieldManager={}", manager.as_str().unwrap());
+            client.ensure(&target, &sent).await.unwrap();
+            assert_eq!(lasting(client.get(&path).await.unwrap().unwrap()), lasting(seeded));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,8 +18,9 @@ use super::{GROUP, LEVELS, SCHEMAS};
 use crate::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
 use crate::loopback::{Loopback, Refused};
 use crate::registry::Registry;
+use crate::seed::Seed;
 use crate::status::ApiError;
-use crate::storage::Revision;
+use crate::storage::{Client, Revision};
 
 /// How often it is looked whether somebody has changed or deleted one.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -60,7 +61,7 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     let mut looked = None;
     loop {
         if looked.is_none_or(|at| clock::now().duration_since(at) >= PERIOD) {
-            ensure(client).await.map_err(ApiError::internal)?;
+            ensure(client, registry.client()).await.map_err(ApiError::internal)?;
             tokio::time::sleep(CONDITIONS_AFTER).await;
             looked = Some(clock::now());
         }
@@ -88,13 +89,21 @@ async fn changed(watcher: &mut Watcher) -> Result<bool, ApiError> {
 }
 
 /// Makes the objects that are missing, and mends those that this server looks after.
-async fn ensure(client: &Loopback) -> Result<(), Refused> {
+async fn ensure(client: &Loopback, store: &Client) -> Result<(), Refused> {
     let levels = [(true, defaults::mandatory_levels()), (false, defaults::suggested_levels())];
     let schemas = [(true, defaults::mandatory_schemas()), (false, defaults::suggested_schemas())];
     // Levels first: a schema without its level is not obeyed.
     for (plural, all) in [(LEVELS, levels), (SCHEMAS, schemas)] {
         let collection = format!("/apis/{GROUP}/v1/{plural}");
         let (collection, present) = (&collection, &client.list(&collection).await?);
+        let objects = all.iter().flat_map(|(_, wanted)| wanted);
+        if present.is_empty()
+            && let Some(kind) = Registry::kind(GROUP, "v1", plural)
+            && let Some(seed) = Seed::new(PRODUCER, objects.map(|one| (kind, one.clone())))
+            && seed.write(store).await
+        {
+            continue;
+        }
         let writes = all.iter().flat_map(|(is_mandatory, wanted)| {
             wanted.iter().map(|one| ensure_one(client, collection, present, one, *is_mandatory))
         });

@@ -173,6 +173,8 @@ impl Handlers {
 /// One of the server's own objects as a create by `manager` stores it, without admission and checks.
 pub(crate) fn as_created(kind: &Kind, object: Value, manager: &str) -> Value {
     let mut object = codec::normalized(object, kind.schema_type());
+    object["kind"] = kind.kind.into();
+    object["apiVersion"] = kind.api_version().into();
     kind.rules().default(&mut object);
     managed::created_by(kind, manager, &mut object);
     fill_metadata(&mut object);

@@ -18,7 +18,7 @@ use kijabi_common::tasks::{self, Shutdown};
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::{self, Event};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::Shared;
 use super::graph::{Identity, Work};
@@ -36,6 +36,12 @@ const DEFINING: [&str; 2] = ["apiservices", "customresourcedefinitions"];
 
 /// How long kinds that have not listed yet hold up the first look at all objects.
 const COMPLETE_MAX: Duration = Duration::from_secs(30);
+
+/// Kinds that are listed for the first time at once. Hundreds would fill the API server's queues, and
+/// users' requests would wait behind them.
+const FIRST_LISTS_MAX: usize = 4;
+/// How long one of them keeps the next from starting.
+const FIRST_LIST_TURN: Duration = Duration::from_millis(250);
 
 struct Watch {
     stop: Shutdown,
@@ -56,6 +62,7 @@ pub(super) fn start(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdo
 async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdown) {
     let mut watches: BTreeMap<String, Watch> = BTreeMap::new();
     let mut follows_change = false;
+    let turns = Arc::new(Semaphore::new(FIRST_LISTS_MAX));
     loop {
         let began = clock::now();
         let discovered = ServedKinds::discover(&shared.client).await;
@@ -63,7 +70,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
         let wait = match discovered {
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
-                adjust(&shared, &pods, &term, &shared.kinds.read(), &mut watches);
+                adjust(&shared, &pods, &turns, &term, &shared.kinds.read(), &mut watches);
                 complete(&shared, &mut watches).await;
                 if follows_change { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
             }
@@ -83,6 +90,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
 fn adjust(
     shared: &Arc<Shared>,
     pods: &Arc<Cache<PodView>>,
+    turns: &Arc<Semaphore>,
     term: &Shutdown,
     kinds: &ServedKinds,
     watches: &mut BTreeMap<String, Watch>,
@@ -101,17 +109,32 @@ fn adjust(
             let (listed, receiver) = watch::channel(false);
             let stop = term.child();
             let (shared, kind, pods) = (shared.clone(), kind.clone(), pods.clone());
+            let (turns, first) = (turns.clone(), receiver.clone());
             tasks::spawn_until("gc-watch", stop.clone(), async move {
                 if id(&kind) == "v1/pods" {
                     pods.wait_synced().await;
                     shared.listed(&kind, &listed);
                 } else {
-                    follow(shared, kind, listed).await;
+                    in_turn(&turns, first, follow(shared, kind, listed)).await;
                 }
             });
             Watch { stop, listed: receiver }
         });
     }
+}
+
+/// Starts `following` when it has a turn, and gives that back once it has `listed`, or has had its time.
+async fn in_turn(
+    turns: &Semaphore,
+    mut listed: watch::Receiver<bool>,
+    following: impl Future<Output = ()>,
+) {
+    let turn = turns.acquire().await;
+    let holding = async {
+        let _ = tokio::time::timeout(FIRST_LIST_TURN, listed.wait_for(|listed| *listed)).await;
+        drop(turn);
+    };
+    tokio::join!(following, holding);
 }
 
 /// Once all kinds have listed for the first time, an owner not in the graph is worth a look.
@@ -225,4 +248,26 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
 /// An object that cannot be decoded still exists, so its dependents stay.
 fn meta_of(object: Decoded<PartialObjectMeta<DynamicObject>>) -> ObjectMeta {
     object.map_or_else(|identity| *identity, |object| object.metadata)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_kind_waits_for_the_list_before_it_but_not_for_one_that_hangs() {
+        let (turns, began, short) = (Semaphore::new(1), clock::now(), FIRST_LIST_TURN / 5);
+        let kind = async |takes: Duration| {
+            let ((listed, receiver), mut started) = (watch::channel(false), None);
+            let following = async {
+                started = Some(began.elapsed());
+                tokio::time::sleep(takes).await;
+                listed.send_replace(true);
+            };
+            in_turn(&turns, receiver, following).await;
+            started.unwrap()
+        };
+        let starts = tokio::join!(kind(short), kind(COMPLETE_MAX), kind(short));
+        assert_eq!(starts, (Duration::ZERO, short, short + FIRST_LIST_TURN));
+    }
 }

@@ -70,6 +70,10 @@ pub(crate) fn parse_linked(
 
 /// Parses the command line of `kijabi`, or ends the process with the help or a usage error.
 pub(crate) fn parse(arguments: impl Iterator<Item = OsString>) -> Cli {
+    let arguments: Vec<OsString> = arguments.collect();
+    if let Some(cli) = arguments.get(1..).and_then(super::test_cluster) {
+        return cli;
+    }
     let mut parser = Cli::command();
     let matches = parser.try_get_matches_from_mut(arguments);
     matches.and_then(|matches| with_flags(&parser, &matches)).unwrap_or_else(|error| error.exit())
