@@ -47,6 +47,7 @@ pub mod request;
 pub mod router;
 mod seed;
 pub mod server;
+mod stamps;
 pub mod status;
 pub mod storage;
 #[cfg(test)]

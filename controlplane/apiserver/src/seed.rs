@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use kijabi_meta::kind::Kind;
+use kijabi_meta::{codec, managed};
 use serde_json::Value;
 
-use crate::handler::{as_created, meta};
 use crate::limits::BOOTSTRAP_WRITES;
+use crate::stamps::{empty, fill_metadata, meta, with_write_by};
 use crate::storage::{Client, Key, encode};
 
 /// Objects in their stored form, by kind.
@@ -41,4 +42,18 @@ impl Seed {
         let written = written.inspect_err(|error| tracing::debug!(%error, "cannot seed objects"));
         written.is_ok_and(|batches| !batches.contains(&false))
     }
+}
+
+/// An object as a create by `manager` stores it, without admission and checks.
+fn as_created(kind: &Kind, object: Value, manager: &str) -> Value {
+    let mut object = codec::normalized(object, kind.schema_type());
+    object["kind"] = kind.kind.into();
+    object["apiVersion"] = kind.api_version().into();
+    kind.rules().default(&mut object);
+    with_write_by(kind, "", manager, |rules, write| {
+        managed::track_update(rules, &empty(kind), &mut object, write);
+    });
+    fill_metadata(&mut object);
+    kind.rules().prepare_create(&mut object);
+    object
 }

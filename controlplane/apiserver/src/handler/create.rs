@@ -6,20 +6,20 @@
 
 use http::StatusCode;
 use kijabi_common::rng;
-use kijabi_meta::kind::Kind;
-use kijabi_meta::{codec, objectmeta};
+use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};
 use super::options::WriteOptions;
 use super::write::Written;
-use super::{Call, Handlers, decode, is_terminating, managed, meta, new_uid, timestamp};
+use super::{Call, Handlers, decode, is_terminating, managed, meta};
 use crate::admission::Operation;
 use crate::body::RequestBody;
 use crate::exchange::Response;
 use crate::limits::GENERATE_NAME_TRIES;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
+use crate::stamps::fill_metadata;
 use crate::status::ApiError;
 use crate::storage::Revision;
 use crate::user::user_info;
@@ -170,35 +170,12 @@ impl Handlers {
     }
 }
 
-/// One of the server's own objects as a create by `manager` stores it, without admission and checks.
-pub(crate) fn as_created(kind: &Kind, object: Value, manager: &str) -> Value {
-    let mut object = codec::normalized(object, kind.schema_type());
-    object["kind"] = kind.kind.into();
-    object["apiVersion"] = kind.api_version().into();
-    kind.rules().default(&mut object);
-    managed::created_by(kind, manager, &mut object);
-    fill_metadata(&mut object);
-    kind.rules().prepare_create(&mut object);
-    object
-}
-
 fn exists(call: &Call, name: &str, there: &Stored) -> ApiError {
     let error = ApiError::already_exists(call.resource(), name);
     if is_terminating(&there.object) {
         return error.with_prefix("object is being deleted");
     }
     error
-}
-
-/// What only the server sets.
-fn fill_metadata(object: &mut Value) {
-    let cleared =
-        ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"];
-    for field in cleared {
-        objectmeta::set(object, field, Value::Null);
-    }
-    objectmeta::set(object, "creationTimestamp", timestamp().into());
-    objectmeta::set(object, "uid", new_uid().into());
 }
 
 /// `base` and a random suffix, at most as long as a DNS label.

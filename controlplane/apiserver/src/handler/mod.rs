@@ -39,11 +39,9 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::{HeaderMap, StatusCode, header};
-use kijabi_common::{clock, rng};
 use kijabi_meta::kind::{Kind, KindRef};
 use serde_json::Value;
 
-pub(crate) use self::create::as_created;
 use crate::admission::{Attributes, Chain, Operation};
 use crate::authn::Bearers;
 use crate::authz::Authorizer;
@@ -54,6 +52,7 @@ use crate::history;
 use crate::negotiate::Output;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
+use crate::stamps::{meta, new_uid, timestamp, timestamp_after};
 use crate::status::{ApiError, GroupResource};
 use crate::storage::on_behalf;
 use crate::usage::Usage;
@@ -342,32 +341,6 @@ fn effective_namespace(kind: &Kind, info: &RequestInfo) -> Result<String, ApiErr
     let misplaced =
         if kind.namespaced { namespace.is_empty() && !collection } else { !namespace.is_empty() };
     if misplaced { Err(ApiError::unknown_resource()) } else { Ok(namespace.into()) }
-}
-
-/// The wall clock as Kubernetes writes it.
-fn timestamp() -> String {
-    timestamp_after(0)
-}
-
-fn timestamp_after(seconds: i64) -> String {
-    let now = clock::wall_ms() as i64 / 1_000;
-    let at = jiff::Timestamp::from_second(now.saturating_add(seconds));
-    at.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
-fn new_uid() -> String {
-    let mut bytes = [0; 16];
-    rng::fill(&mut bytes);
-    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
-}
-
-/// A text of the object's metadata, empty if it is not there.
-pub(crate) fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
-    object
-        .get("metadata")
-        .and_then(|one| one.get(field))
-        .and_then(Value::as_str)
-        .unwrap_or_default()
 }
 
 /// Whether deletion of the object has begun.

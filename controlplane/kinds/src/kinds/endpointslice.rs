@@ -254,13 +254,15 @@ mod tests {
     }
 
     #[test]
-    fn the_generation_follows_the_endpoints() {
+    fn the_generation_follows_the_endpoints_and_labels() {
         let old = json!({"metadata": {"generation": 3}, "endpoints": []});
-        let mut new = json!({"metadata": {"generation": 3, "labels": {"a": "b"}}});
-        EndpointSlice.prepare_update(&mut new, &old);
-        assert_eq!(new["metadata"]["generation"], 3);
-        new["endpoints"] = json!([{"addresses": ["10.0.0.1"]}]);
-        EndpointSlice.prepare_update(&mut new, &old);
-        assert_eq!(new["metadata"]["generation"], 4);
+        for (mut new, generation) in [
+            (json!({"metadata": {"generation": 3, "annotations": {"a": "b"}}}), 3),
+            (json!({"metadata": {"generation": 3, "labels": {"a": "b"}}}), 4),
+            (json!({"metadata": {"generation": 3}, "endpoints": [{"addresses": ["10.0.0.1"]}]}), 4),
+        ] {
+            EndpointSlice.prepare_update(&mut new, &old);
+            assert_eq!(new["metadata"]["generation"], generation, "{new}");
+        }
     }
 }
