@@ -7,6 +7,7 @@ import pytest
 
 from harness import condition, eventually, lab, serial
 from harness.csi import Driver, Message
+from harness.objects import rejected
 from harness.storage import claim, loop_device, mounting, persistent_volume, resync, wait_event, with_device
 
 W1, W2 = lab.WORKERS
@@ -75,7 +76,7 @@ def test_a_volume_moves_only_after_it_is_unmounted(api, driver):
     assert unique not in json.dumps(api.nodes.get(W1)["status"])
 
 
-def test_online_expansion(api, driver, kubectl):
+def test_online_expansion(api, driver):
     claims, plugin = api.persistentvolumeclaims, driver.nodes[W1]
     provision(api)
     api.start(mounting("user", {"data": "data"}, nodeName=W1))
@@ -97,9 +98,12 @@ def test_online_expansion(api, driver, kubectl):
     assert not pending.keys() & done["status"].keys()
     assert Message(plugin.calls["NodeExpandVolume"][3][0])[1] == [16 << 20]
 
-    as_node = f"--as=system:node:{W1} --as-group=system:nodes"
-    refused = kubectl.run(f"patch pvc data --subresource=status {as_node} -p 'status: {{phase: Lost}}'")
-    assert "is not allowed to update fields" in refused.stderr
+    # Not by kubectl, which first reads the subresource: no node may do that.
+    as_node = {"Impersonate-User": f"system:node:{W1}", "Impersonate-Group": "system:nodes"}
+    node = api.as_user(cert=api.session.cert)
+    node.session.headers.update(as_node)
+    with rejected(403, "is not allowed to update fields"):
+        node.persistentvolumeclaims.patch("data/status", {"status": {"phase": "Lost"}})
 
 
 def test_raw_block_volume(api, driver, tmp_path):
