@@ -103,7 +103,10 @@ async fn sync(
         return node.source.delete_pod(NAMESPACE, &name, &uid).await;
     }
     let now = time::time(time::now());
-    let Some(run) = changed_run(pod, is_ready, agent_started, &now) else { return Ok(()) };
+    let has_moved = has_other_address(pod, node.ip, address);
+    let Some(run) = changed_run(pod, is_ready, has_moved, agent_started, &now) else {
+        return Ok(());
+    };
     // With the version, a pod that has changed meanwhile is looked at again instead.
     let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
     let mut status = json!(status(pod, &run, node.ip, &now));
@@ -133,8 +136,26 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
     pod.status.as_ref()?.container_statuses.as_ref()?.first()
 }
 
-/// The run to report, unless the pod shows it already. A run from before the agent's start has ended.
-fn changed_run(pod: &Pod, ready: bool, agent_started: &Time, now: &Time) -> Option<Run> {
+/// Whether the pod shows an address that the node or its DNS server no longer has.
+fn has_other_address(pod: &Pod, node: IpAddr, dns: Option<Ipv4Addr>) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let differs = |shown: &Option<String>, own: Option<IpAddr>| {
+        shown.as_ref().zip(own).is_some_and(|(shown, own)| shown.parse() != Ok(own))
+    };
+    let is_on_host = pod.spec.as_ref().and_then(|it| it.host_network) == Some(true);
+    differs(&status.host_ip, Some(node))
+        || differs(&status.pod_ip, dns.filter(|_| !is_on_host).map(IpAddr::from))
+}
+
+/// The run to report, unless the pod shows it already. A run from before the agent's start has ended,
+/// and so has one at another address: start times are whole seconds, and the clock may have gone back.
+fn changed_run(
+    pod: &Pod,
+    ready: bool,
+    has_moved: bool,
+    agent_started: &Time,
+    now: &Time,
+) -> Option<Run> {
     if has_ended(pod) {
         return None;
     }
@@ -144,7 +165,7 @@ fn changed_run(pod: &Pod, ready: bool, agent_started: &Time, now: &Time) -> Opti
     };
     let restarts = shown.restart_count;
     match shown.state.as_ref().and_then(|it| it.running.as_ref()?.started_at.clone()) {
-        Some(started_at) if started_at >= *agent_started => {
+        Some(started_at) if started_at >= *agent_started && !has_moved => {
             // The node lifecycle controller changes the condition alone.
             let is_shown = shown.ready == ready && pod.status.as_ref().map(is_ready) == Some(ready);
             (!is_shown).then_some(Run { started_at, restarts, is_ready: ready })
@@ -191,10 +212,27 @@ mod tests {
     }
 
     #[test]
+    fn a_new_address_is_reported_within_the_second_of_the_last_start() {
+        let (node, dns) = (IpAddr::from([192, 0, 2, 1]), Ipv4Addr::new(172, 16, 1, 0));
+        let mut pod = pod(NAMESPACE, DNS, ADDON_IMAGE);
+        let run = Run { started_at: at(10), restarts: 0, is_ready: true };
+        let shown = status(&pod, &run, node, &at(10));
+        pod.status.insert(shown).pod_ip = Some(dns.to_string());
+        let restarts = |node, dns| {
+            let has_moved = has_other_address(&pod, node, dns);
+            changed_run(&pod, true, has_moved, &at(10), &at(10)).map(|it| it.restarts)
+        };
+        assert_eq!(restarts(node, Some(dns)), None);
+        assert_eq!(restarts(node, None), None);
+        assert_eq!(restarts([192, 0, 2, 2].into(), Some(dns)), Some(1));
+        assert_eq!(restarts(node, Some(Ipv4Addr::new(172, 16, 2, 0))), Some(1));
+    }
+
+    #[test]
     fn only_a_restart_or_a_change_of_readiness_is_reported() {
         let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
         let mut report = |is_ready, agent_started, now| {
-            let run = changed_run(&pod, is_ready, &at(agent_started), &at(now))?;
+            let run = changed_run(&pod, is_ready, false, &at(agent_started), &at(now))?;
             pod.status = Some(status(&pod, &run, [192, 0, 2, 1].into(), &at(now)));
             Some((run.started_at.0.as_second(), run.restarts, run.is_ready))
         };
