@@ -125,8 +125,7 @@ impl ControlPlaneClients<'_> {
             for (port, kubeconfig) in
                 [(serving::SCHEDULER, &scheduler), (serving::CONTROLLERS, &manager)]
             {
-                let reviewer =
-                    component::anonymous_client(port.component, kubeconfig, self.via).await?;
+                let reviewer = component::anonymous_config(kubeconfig, self.via).await?;
                 serving::start_in_machine(port, address, reviewer, &roles.stop).await?;
             }
         }
@@ -139,10 +138,10 @@ impl ControlPlaneClients<'_> {
             anyhow::Ok(kijabi_scheduler::run(options, stop).await?)
         });
 
-        let anonymous = component::anonymous_client(Component::Controllers, &manager, self.via);
+        let anonymous = component::anonymous_config(&manager, self.via).await?;
         let options = kijabi_controllers::Options {
             client: component::client_for(Component::Controllers, &manager, self.via).await?,
-            anonymous_client: Some(anonymous.await?),
+            anonymous_client: Some(component::connect(anonymous, Some(Component::Controllers))?),
             root_ca_pem: self.pki.ca_pem().to_owned(),
             cluster_cidr: self.cluster_cidr.clone(),
             cluster_signing: Some(up::cluster_signing(self.data)),

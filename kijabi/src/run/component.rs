@@ -129,15 +129,14 @@ pub(crate) async fn client_for(
     connect(config(kubeconfig, server).await?, Some(component))
 }
 
-/// A client that trusts the kubeconfig's server but presents none of its credentials.
-pub(crate) async fn anonymous_client(
-    component: Component,
+/// The settings of a client that trusts the kubeconfig's server but presents none of its credentials.
+pub(crate) async fn anonymous_config(
     kubeconfig: &str,
     server: Option<SocketAddr>,
-) -> anyhow::Result<Client> {
+) -> anyhow::Result<kube::Config> {
     let mut config = config(kubeconfig, server).await?;
     config.auth_info = kube::config::AuthInfo::default();
-    connect(config, Some(component))
+    Ok(config)
 }
 
 /// A client of the API server from a kubeconfig file.

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-use super::clients;
+use super::{clients, component};
 
 /// A component's usual port.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ struct Server {
     port: Port,
     /// Without other roles in the process, all of the default registry is this component's.
     is_alone: bool,
-    anonymous: kube::Client,
+    anonymous: Arc<kube::Config>,
 }
 
 const CONNECTIONS_MAX: usize = 256;
@@ -82,7 +82,7 @@ pub(crate) struct ServingFlags {
 pub(crate) async fn start_in_machine(
     port: Port,
     bind_address: IpAddr,
-    anonymous: kube::Client,
+    anonymous: kube::Config,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     let flags = ServingFlags {
@@ -91,7 +91,7 @@ pub(crate) async fn start_in_machine(
         tls_cert_file: None,
         tls_private_key_file: None,
     };
-    flags.listen(Server { port, is_alone: false, anonymous }, shutdown).await
+    flags.listen(Server { port, is_alone: false, anonymous: Arc::new(anonymous) }, shutdown).await
 }
 
 impl ServingFlags {
@@ -99,10 +99,10 @@ impl ServingFlags {
     pub(crate) async fn start(
         &self,
         port: Port,
-        anonymous: kube::Client,
+        anonymous: kube::Config,
         shutdown: &Shutdown,
     ) -> anyhow::Result<()> {
-        self.listen(Server { port, is_alone: true, anonymous }, shutdown).await
+        self.listen(Server { port, is_alone: true, anonymous: Arc::new(anonymous) }, shutdown).await
     }
 
     async fn listen(&self, server: Server, shutdown: &Shutdown) -> anyhow::Result<()> {
@@ -226,7 +226,10 @@ impl Server {
             .header(header::CONTENT_TYPE, "application/json")
             .body(review.to_string().into_bytes())
             .map_err(|_| StatusCode::BAD_REQUEST)?;
-        match self.anonymous.request::<Value>(request).await {
+        // The API server closes a connection that brought a wrong token, so no two callers share one.
+        let client = component::connect((*self.anonymous).clone(), Some(self.port.component))
+            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+        match client.request::<Value>(request).await {
             Ok(review) if review["status"]["allowed"] == true => Ok(()),
             Ok(_) => Err(StatusCode::FORBIDDEN),
             Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {

@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -156,8 +157,10 @@ def test_a_worker_shows_its_roles_and_certificates(scrape):
 def test_metrics_need_a_right(api, job):
     request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
     other = api.serviceaccounts.create(request, "default/token")["status"]["token"]
-    codes = [get(URLS[job], it, verify=False).status_code for it in (None, other, "wrong")]
-    assert codes == [403, 403, 401]
+    # At the same time, because one caller's wrong token must not change another's answer.
+    with ThreadPoolExecutor(9) as pool:
+        answers = pool.map(lambda it: get(URLS[job], it, verify=False), [None, other, "wrong"] * 30)
+    assert [it.status_code for it in answers] == [403, 403, 401] * 30
 
 
 def test_the_services_for_kube_prometheus_lead_to_the_ports(api):

@@ -114,7 +114,7 @@ async fn scheduler(
         kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
     let client = component::client_of_file(kubeconfig, Some(Component::Scheduler)).await?;
     let text = kijabi_common::config_text::read(kubeconfig)?;
-    let anonymous = component::anonymous_client(Component::Scheduler, &text, None).await?;
+    let anonymous = component::anonymous_config(&text, None).await?;
     args.serving.start(serving::SCHEDULER, anonymous, &shutdown).await?;
     let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
     alone(clients::SCHEDULER, options, kijabi_scheduler::run, shutdown).await
@@ -136,8 +136,9 @@ async fn controllers(
 ) -> anyhow::Result<()> {
     let client = component::client_of_file(&args.kubeconfig, Some(Component::Controllers)).await?;
     let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
-    let anonymous = component::anonymous_client(Component::Controllers, &kubeconfig, None).await?;
+    let anonymous = component::anonymous_config(&kubeconfig, None).await?;
     args.serving.start(serving::CONTROLLERS, anonymous.clone(), &shutdown).await?;
+    let anonymous = component::connect(anonymous, Some(Component::Controllers))?;
     let root_ca_pem = root_ca(args.root_ca_file.as_deref(), &args.kubeconfig)?;
     let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
     let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {
