@@ -84,6 +84,23 @@ def test_generations(api):
     )
 
 
+def test_a_pod_that_is_stopped_early_never_succeeds(api):
+    """Both containers exit with 0 while a hook still runs."""
+    script = "trap 'exit 0' TERM; until test -e /shared/go; do sleep 0.1; done"
+    hooks = {"a": {"exec": {"command": ["touch", "/shared/go"]}}, "b": {"sleep": {"seconds": 3}}}
+    mounts = [{"name": "shared", "mountPath": "/shared"}]
+    both = [
+        container(script, name, lifecycle={"preStop": hook}, volumeMounts=mounts)
+        for name, hook in hooks.items()
+    ]
+    volumes = [{"name": "shared", "emptyDir": {}}]
+    api.start(pod("p", *both, restartPolicy="Never", terminationGracePeriodSeconds=60, volumes=volumes))
+    watch = api.pods.watch()
+    api.pods.patch("p", {"spec": {"activeDeadlineSeconds": 1}})
+    first = next(seen["status"] for _, seen in watch if seen["status"]["phase"] != "Running")
+    assert (first["phase"], first.get("reason")) == ("Failed", "DeadlineExceeded")
+
+
 @conformance(
     "should print the output to logs",
     "remote command execution over websockets",

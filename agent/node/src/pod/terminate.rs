@@ -139,7 +139,9 @@ impl Worker {
         }
         let Ok(observed) = self.observe().await else { return false };
         self.follow_probes(pod, &observed, true);
-        self.report(pod, &observed, &BTreeMap::new(), true).await
+        let status = self.status(pod, &observed, &BTreeMap::new(), true);
+        // The end is for the caller to report, with its reason: exit code 0 is no success here.
+        is_terminal(status.phase.as_deref()) || self.send(pod, status).await
     }
 
     async fn observe(&self) -> Result<Observed, String> {
