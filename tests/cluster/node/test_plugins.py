@@ -150,7 +150,9 @@ def test_graceful_node_shutdown(node, solo, logind):
 
         solo.exec("regular", "touch /tmp/go", check=False)
         assert select.select([lock], [], [], TIMEOUT)[0]
-    for ended in map(solo.pods.get, ["regular", "critical"]):
+    for name in ("regular", "critical"):
+        # The lock is held for the containers' end, not for its report.
+        ended = solo.pods.wait(name, lambda p: p["status"]["phase"] == "Failed")
         assert ended["status"]["reason"] == "Terminated"
         assert container_status(ended)["state"]["terminated"]["exitCode"] == 0
     announce(False)
