@@ -138,8 +138,8 @@ async fn ask(at: SocketAddr, request: http::request::Builder, body: &str) -> (St
 #[tokio::test]
 async fn a_request_reaches_a_pod_that_answers_and_says_who_asked() {
     let shutdown = Shutdown::new();
-    // One that nobody listens at any more.
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    // One that nobody listens at.
+    let gone = ([127, 0, 0, 1], kijabi_test_ports::free_port()).into();
     let address = controller(&[gone, pod().await], &shutdown).await;
     let request = |host: &str| Request::builder().uri("/a/b?c=%20d").header("host", host);
     for _ in 0..8 {

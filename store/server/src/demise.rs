@@ -246,10 +246,7 @@ mod tests {
     async fn only_a_refusal_of_every_address_is_evidence() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = format!("http://{}", listener.local_addr().unwrap());
-        let closed = {
-            let gone = TcpListener::bind("127.0.0.1:0").unwrap();
-            format!("https://{}", gone.local_addr().unwrap())
-        };
+        let closed = format!("https://127.0.0.1:{}", kijabi_test_ports::free_port());
         assert!(!refuses(std::slice::from_ref(&listening)).await);
         assert!(refuses(std::slice::from_ref(&closed)).await);
         assert!(!refuses(&[closed, listening]).await);
