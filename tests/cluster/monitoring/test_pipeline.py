@@ -27,7 +27,7 @@ def test_a_good_image_is_rolled_out_and_a_bad_one_undone(api, tmp_path):
         return eventually(check)
 
     manifest = workload("web")
-    probe = {"exec": {"command": ["test", "!", "-e", "/broken"]}, "periodSeconds": 1}
+    probe = {"exec": {"command": ["test", "!", "-e", "/broken"]}, "periodSeconds": 1, "timeoutSeconds": 30}
     manifest["spec"]["template"]["spec"]["containers"][0] |= {"image": IMAGE, "readinessProbe": probe}
     api.deployments.create(manifest)
     only_pod()

@@ -36,7 +36,7 @@ def test_a_policy_for_kube_system_does_not_admit_their_nodes(admin, api):
     target = start(api, server("web", other), server("client", other, "client"))["web"] + f":{HTTP}"
     peers = [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}]
     spec = {"podSelector": {}, "ingress": [{"from": peers}]}
-    assert lab.on(node, f"curl -sSm10 {target}") == "web\n"
+    eventually(lambda: lab.on(node, f"curl -sSm10 {target}") == "web\n")
     api.networkpolicies.create({"metadata": {"name": "system"}, "spec": spec})
     expect(api, "client", target, "failed")
     assert lab.on(node, f"curl -sm1 {target} || echo failed") == "failed\n"

@@ -123,9 +123,10 @@ def test_grpc_backend(cluster, servers, protocol):
 def test_timeouts(cluster, servers):
     # The kernel accepts connections for it, and nobody reads them.
     deaf = servers.enter_context(socket.create_server((BACKEND, 0))).getsockname()[1]
+    # First, so that it is served once the others are.
+    route(cluster, "send", deaf, {"proxy-send-timeout": "1", "proxy-connect-timeout": "1"})
     route(cluster, "connect", 80, {"proxy-connect-timeout": "1"}, SILENT)
     route(cluster, "read", deaf, {"proxy-read-timeout": "1"})
-    route(cluster, "send", deaf, {"proxy-send-timeout": "1", "proxy-connect-timeout": "1"})
     expect("connect", 504, "1 s")
     expect("read", 504, "1 s")
     # The client is let go, although the backend never reads what was sent.

@@ -44,10 +44,9 @@ def test_o12_o13_load_balancer(kubectl, module_api):
         # The pool can be created only once its definition is established.
         eventually(lambda: kubectl(f"apply -n kube-system -f {pools}"))
         kubectl("expose deployment v2 --name=public --port=80 --type=LoadBalancer")
-        address = eventually(
-            lambda: kubectl("get service public -o jsonpath={.status.loadBalancer.ingress[*].ip}")
-        )
-        assert address.startswith("192.168.1.24")
+        # It has the nodes' addresses until the controller has seen the pool.
+        query = "get service public -o jsonpath={.status.loadBalancer.ingress[*].ip}"
+        address = eventually(lambda: re.fullmatch(r"192\.168\.1\.24\d", kubectl(query)))[0]
         eventually(lambda: outside(f"{address}/version") == "2")
         for sources, reply in [("192.0.2.0/24", ""), ("192.168.1.1/32", "2")]:
             module_api.services.patch("public", {"spec": {"loadBalancerSourceRanges": [sources]}})
@@ -68,8 +67,8 @@ def test_o14_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
     options = f"--cacert {cert} --connect-to ::{lab.ADDRESSES[lab.MASTER]}:"
     eventually(lambda: outside(f"{options} https://{host}/").startswith("v1-"))
     eventually(lambda: outside(f"{options} https://{host}/version") == "2")
-    assert outside(f"{options} http://b.{host}/").startswith("v2-")
-    assert " 404 " in outside(f"{options} -I http://c.{host}/")
+    assert eventually(lambda: outside(f"{options} http://b.{host}/")).startswith("v2-")
+    assert " 404 " in eventually(lambda: outside(f"{options} -I http://c.{host}/"))
 
 
 def test_o15_o16_o17_a_tenant_has_its_own_quota_permissions_and_settings(api, module_api, kubectl):

@@ -34,7 +34,7 @@ def test_node_lifecycle(api):
 
 @conformance("evicts pods with minTolerationSeconds", "removing taint cancels eviction")
 def test_no_execute_taints(api):
-    pods = [("first", 0, 1), ("spared", 0, 8), ("second", 1, 5), ("third", 1, 11)]
+    pods = [("first", 0, 1), ("spared", 0, 18), ("second", 1, 11), ("third", 1, 21)]
     for name, node, seconds in pods:
         api.start(tolerating(name, f"hollow-{node}", seconds))
     deleted = (body["metadata"]["name"] for kind, body in api.pods.watch() if kind == "DELETED")

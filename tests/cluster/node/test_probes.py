@@ -112,7 +112,9 @@ def test_redirects_are_followed_on_the_same_host_only(api):
     def redirecting(name, port, target):
         cgi = f'#!/bin/sh\nprintf "HTTP/1.0 302 Found\\r\\nLocation: {target}\\r\\n\\r\\n"'
         setup = f"mkdir cgi-bin; echo '{cgi}' >cgi-bin/go; chmod +x cgi-bin/go"
-        return server(name, port, setup, readinessProbe={"httpGet": {"port": port, "path": "/cgi-bin/go"}})
+        # A pod gets 25 warnings at once, and the quick probes must leave one for the loop.
+        probe = {"httpGet": {"port": port, "path": "/cgi-bin/go"}, "periodSeconds": 4}
+        return server(name, port, setup, readinessProbe=probe)
 
     targets = {"found": "../healthz", "missing": "/none", "loop": "go", "away": "http://127.0.0.1:1/"}
     api.pods.create(
