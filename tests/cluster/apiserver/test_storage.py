@@ -36,7 +36,9 @@ def test_leaves_a_member_that_hangs(servers):
     members = servers.store(3)
     eventually(lambda: etcdctl(members, "endpoint", "status") and etcdctl(members, "put", "a", "b"))
     api = servers.apiserver(store=members)
-    next(iter(members.values())).send_signal(signal.SIGSTOP)
+    hung = next(iter(members.values()))
+    hung.send_signal(signal.SIGSTOP)
+    os.waitpid(hung.pid, os.WUNTRACED)
     eventually(lambda: api.request("GET", "/readyz"))
     for number in range(10):
         api.namespaces.create(named(f"n{number}"))

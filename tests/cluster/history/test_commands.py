@@ -59,7 +59,7 @@ def test_history_and_blame_name_authors_and_fields(api, sh):
         "by bob (patch scale",
     )
     assert "readyReplicas" not in text and "\x1b" not in text
-    has(sh("kijabi history deploy/web --all"), "readyReplicas")
+    eventually(lambda: has(sh("kijabi history deploy/web --all"), "readyReplicas"))
     has(sh("kijabi history deploy/web --color always"), "\x1b[31m  -   replicas: 1\x1b[0m")
     for name in ("deployment web", "Deployment/web", "deployments.apps/web", "deployments.v1.apps web"):
         assert sh(f"kijabi history {name}") == text

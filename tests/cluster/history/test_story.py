@@ -57,6 +57,7 @@ def test_a_broken_deployment_a_deleted_namespace_and_a_lost_leader(lab, tmp_path
         eventually(lambda: has(admin("kijabi why svc/pages -n blog"), "has 2 of 2 pods ready"))
 
     all_is_well()
+    eventually(lambda: has(admin("kubectl get deploy -n blog"), "pages", "2/2"))
     before = json.loads(admin("kubectl get --raw /history"))["now"]
     typo = {
         "op": "replace",

@@ -128,7 +128,7 @@ def test_real_containers(api, sh):
 
 def test_a_trace_from_the_request_to_the_end(api, sh):
     probe = {"exec": {"command": ["test", "!", "-e", "/sick"]}, "periodSeconds": 1, "failureThreshold": 1}
-    main = container(IDLE, livenessProbe=probe, imagePullPolicy="Always")
+    main = container(IDLE, livenessProbe=probe | {"timeoutSeconds": 20}, imagePullPolicy="Always")
     api.deployments.create(workload("web", {"containers": [main]}, replicas=0))
     sh("kubectl scale deploy/web --replicas=1")
     name = name_of(wait_pods(api, "web", 1)[0])

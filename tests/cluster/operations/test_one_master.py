@@ -121,7 +121,7 @@ def test_the_only_master_takes_its_worker_to_a_new_address(lab):
     eventually(lambda: (lab.data(WORKER) / "api-servers.json").read_text() == '["192.168.1.20:6443"]')
     assert "https://192.168.1.20:2380" in lab.healthy(FIRST)
     admin = lab.admin()
-    assert cluster_info(admin)["server"] == admin.server
+    eventually(lambda: cluster_info(admin)["server"] == admin.server)
     admin.start(pod("new", nodeName=WORKER))
     assert "--floating-address must be" in lab.control(
         *f"exec {FIRST} kijabi init --dry-run --floating-address 192.168.2.9".split(), check=False

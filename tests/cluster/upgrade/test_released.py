@@ -4,6 +4,7 @@ import hashlib
 import io
 import json
 import lzma
+import signal
 import subprocess
 import tarfile
 
@@ -120,6 +121,9 @@ def test_agent_records_open(release):
         paths = plugins.start_pod()
         old = {name: release.with_name(name).read_bytes() for name in paths}
         paths["agent-devices.pb"].write_bytes(old["agent-devices.pb"])
+        # Process 1 ignores SIGTERM until it has set its trap.
+        caught = "grep SigCgt /proc/1/status"
+        eventually(lambda: int(node.api.exec(POD, caught).split()[1], 16) & 1 << (signal.SIGTERM - 1))
         node.api.exec(POD, "kill 1", check=False)
         node.api.pods.wait(
             POD, lambda it: container_status(it)["restartCount"] and container_status(it)["ready"]

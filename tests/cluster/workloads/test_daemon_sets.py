@@ -109,6 +109,6 @@ def test_revisions_that_a_client_writes_are_honored(api):
     resource.update("agent-copy", lambda body: body["metadata"]["labels"].update(step="updated"))
     assert [one["metadata"]["labels"]["step"] for one in revisions(api)] == ["updated"]
     set_template(api.daemonsets, "agent", "new")
-    eventually(lambda: len(revisions(api)) == 2)
+    eventually(lambda: [one["revision"] for one in revisions(api)] == [2, 3])
     resource.delete_collection(labelSelector="step=updated")
     assert [one["revision"] for one in revisions(api)] == [3]

@@ -120,7 +120,7 @@ def test_claims_follow_the_retention_policy(api):
         )
     )
     eventually(lambda: [owners(claim) for claim in claims.list()] == [["db"], ["db"]])
-    assert api.pods.get("db-5")["metadata"]["generateName"] == "db-"
+    assert api.pods.wait("db-5")["metadata"]["generateName"] == "db-"
     deleted = claims.get("data-db-5")["metadata"]["uid"]
     claims.delete("data-db-5")
     claims.wait("data-db-5", lambda claim: claim["metadata"]["uid"] != deleted and owners(claim))
