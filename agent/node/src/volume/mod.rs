@@ -22,6 +22,7 @@ pub(crate) mod propagation;
 mod sized;
 pub mod sub_path;
 mod tokens;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -41,6 +42,7 @@ pub(crate) use self::mounted::Mounted;
 use self::owners::Owners;
 use self::payload::Ingredients;
 use self::tokens::Tokens;
+use self::usage::Usage;
 use crate::api::ObjectSource;
 pub(crate) use crate::blocking::blocking;
 use crate::containerd::Paths;
@@ -58,12 +60,8 @@ pub struct Volumes {
     tokens: Arc<Tokens>,
     objects: Arc<mounted::Objects>,
     claims: Claims,
-    /// The mount points whose usage has been asked for, without an answer so far.
-    measuring: Arc<parking_lot::Mutex<std::collections::BTreeSet<PathBuf>>>,
+    usage: Usage,
 }
-
-/// How long a scrape waits for the usage of a volume.
-const USAGE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Why a volume could not be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,7 +84,7 @@ impl Volumes {
             logs: paths.logs.clone(),
             tokens: Arc::default(),
             objects: Arc::default(),
-            measuring: Arc::default(),
+            usage: Usage::default(),
             claims: Claims::new(
                 LocalPath::new(paths.volumes.clone(), node),
                 Drivers::new(kubelet_dir, node),
@@ -113,18 +111,10 @@ impl Volumes {
 
     /// The usage of the mounted claims. One whose server does not answer is left out, and is not asked
     /// again until it has.
-    pub(crate) async fn claim_usage(&self) -> BTreeMap<Key, StatVfs> {
+    pub(crate) async fn claim_usage(&self) -> BTreeMap<Key, Arc<StatVfs>> {
         let measure = |(claim, place): (Key, PathBuf)| {
-            let asked = self.measuring.clone();
-            async move {
-                asked.lock().insert(place.clone()).then_some(())?;
-                let usage = kijabi_common::tasks::blocking(move || {
-                    let usage = rustix::fs::statvfs(&place).ok();
-                    asked.lock().remove(&place);
-                    usage
-                });
-                Some((claim, tokio::time::timeout(USAGE_WAIT_MAX, usage).await.ok()?.ok()??))
-            }
+            let usage = self.usage.of(place);
+            async move { Some((claim, usage.await?)) }
         };
         let all = self.claims.census.claims().into_iter().map(measure);
         futures::future::join_all(all).await.into_iter().flatten().collect()

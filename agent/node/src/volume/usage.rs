@@ -1,0 +1,63 @@
+//! How full mounted volumes are, although the server of one may never answer.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use rustix::fs::StatVfs;
+
+/// How long a measurement is waited for, from its start.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+type Measurement = Shared<BoxFuture<'static, Option<Arc<StatVfs>>>>;
+
+/// The measurements that have no answer so far, by mount point.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage(Arc<Mutex<BTreeMap<PathBuf, Measurement>>>);
+
+impl Usage {
+    /// Callers share a measurement that is under way, so a mount that hangs takes one thread.
+    pub(super) fn of(&self, place: PathBuf) -> Measurement {
+        self.measure(place, |place| rustix::fs::statvfs(place).ok())
+    }
+
+    fn measure(
+        &self,
+        place: PathBuf,
+        ask: impl FnOnce(&PathBuf) -> Option<StatVfs> + Send + 'static,
+    ) -> Measurement {
+        let pending = self.0.clone();
+        let begin = |place: &PathBuf| {
+            let place = place.clone();
+            let answer = kijabi_common::tasks::blocking(move || {
+                let usage = ask(&place);
+                pending.lock().remove(&place);
+                usage.map(Arc::new)
+            });
+            tokio::time::timeout(WAIT_MAX, answer).map(|it| it.ok()?.ok()?).boxed().shared()
+        };
+        self.0.lock().entry(place).or_insert_with_key(begin).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_measurement_under_way_answers_all_who_ask() {
+        let (usage, (release, held)) = (Usage::default(), std::sync::mpsc::channel::<()>());
+        let first = usage.measure("/".into(), move |place| {
+            held.recv().ok()?;
+            rustix::fs::statvfs(place).ok()
+        });
+        let second = usage.measure("/".into(), |_| None);
+        release.send(()).unwrap();
+        assert!(Arc::ptr_eq(&first.await.unwrap(), &second.await.unwrap()));
+        assert!(usage.measure("/".into(), |_| None).await.is_none(), "the answer is not kept");
+    }
+}
