@@ -73,6 +73,12 @@ def ip(*commands):
     subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
+def remove_cgroup(top):
+    for directory, _, _ in os.walk(top, topdown=False):
+        with contextlib.suppress(OSError):
+            os.rmdir(directory)
+
+
 class Machine:
     """`log` has the output of all its `kijabi run`, whatever happens to the disk."""
 
@@ -103,10 +109,23 @@ class Machine:
         (self.directory / "bin/kijabi").unlink(missing_ok=True)
         (self.directory / "bin/kijabi").symlink_to(self.program)
 
+    def first_process(self):
+        """A script and its arguments."""
+        return [BOOT, "boot", self.directory, self.name]
+
+    def environment(self):
+        return os.environ | {
+            "KIJABI_DATA": str(self.data),
+            "PATH": f"{self.directory}/bin:{os.environ['PATH']}",
+        }
+
+    def end(self, first):
+        first.communicate(timeout=COMMAND_SECONDS)
+
     def boot(self):
         """Powers on without starting kijabi."""
         command = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        command += ["bash", "-c", BOOT, "boot", self.directory, self.name]
+        command += ["bash", "-c", *self.first_process()]
         self._first = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self._first.stdout.readline(), f"{self} does not boot"
         cable, mac = f"cable{self._first.pid}", f"02:00:00:00:00:{self.number:02x}"
@@ -160,14 +179,12 @@ class Machine:
         self.cut_disk()
         first, self._first = self._first, None
         ip(f"link delete cable{first.pid}")
-        first.communicate(timeout=COMMAND_SECONDS)
+        self.end(first)
         eventually(lambda: not run("losetup", "--associated", self.disk), f"the release of {self}'s disk")
         cgroup = "kijabi-" + hashlib.sha256(bytes(self.data / "agent")).hexdigest()[:8]
         root = Path("/sys/fs/cgroup")
         for top in [root / cgroup, *root.glob(f"*/{cgroup}")]:
-            for directory, _, _ in os.walk(top, topdown=False):
-                with contextlib.suppress(OSError):
-                    os.rmdir(directory)
+            remove_cgroup(top)
 
     def copy_disk(self, to):
         """A snapshot, as a hypervisor takes it."""
@@ -197,10 +214,9 @@ class Machine:
         """Starts a shell script; standard error is part of its output."""
         pid = self._first.pid
         enter = ["nsenter", f"--target={pid}", "--net", "--mount", "--uts"]
-        variables = {"KIJABI_DATA": str(self.data), "PATH": f"{self.directory}/bin:{os.environ['PATH']}"}
         return subprocess.Popen(
             [*enter, f"--pid=/proc/{pid}/ns/pid_for_children", "sh", "-c", script],
-            env=os.environ | variables,
+            env=self.environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
