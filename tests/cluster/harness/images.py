@@ -1,5 +1,7 @@
 """Builds images and pushes them to the lab's registry, which the nodes use in place of docker.io."""
 
+import contextlib
+import fcntl
 import gzip
 import hashlib
 import io
@@ -17,6 +19,7 @@ from .wait import eventually
 
 REGISTRY = "192.168.1.1:5000"
 OCI = "application/vnd.oci.image"
+SERVE = "trap 'exit 0' TERM; hostname >/tmp/index.html; httpd -f -p ${PORT:-80} -h /tmp & wait"
 
 
 def layer(files):
@@ -71,9 +74,10 @@ def push(name, files=None, **config):
     repository, tag = name.split(":")
     base = f"http://{REGISTRY}/v2/{repository if '/' in repository else 'library/' + repository}"
 
+    blobs = {}
+
     def blob(kind, content):
-        location = _call("POST", f"{base}/blobs/uploads/").headers["Location"]
-        _call("PUT", location, params={"digest": _digest(content)}, data=content)
+        blobs[_digest(content)] = content
         return {"mediaType": f"{OCI}.{kind}", "digest": _digest(content), "size": len(content)}
 
     layers = [layer(part) for part in (_busybox(), files) if part]
@@ -89,7 +93,17 @@ def push(name, files=None, **config):
         "config": blob("config.v1+json", json.dumps(description).encode()),
         "layers": [blob("layer.v1.tar+gzip", gzip.compress(part, 1, mtime=0)) for part in layers],
     }
-    _call("PUT", f"{base}/manifests/{tag}", json=manifest, headers={"Content-Type": manifest["mediaType"]})
+    body, kind = json.dumps(manifest).encode(), manifest["mediaType"]
+    # The registry rewrites its files in place, so a second push of an image can fail a pull of it.
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with contextlib.suppress(requests.HTTPError):
+            if _call("GET", f"{base}/manifests/{tag}", headers={"Accept": kind}).content == body:
+                return name
+        for digest, content in blobs.items():
+            location = _call("POST", f"{base}/blobs/uploads/").headers["Location"]
+            _call("PUT", location, params={"digest": digest}, data=content)
+        _call("PUT", f"{base}/manifests/{tag}", data=body, headers={"Content-Type": kind})
     return name
 
 
@@ -123,10 +137,9 @@ def _prepare():
             url = f"http://{REGISTRY}"
             (directory / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
     eventually(lambda: _call("GET", f"http://{REGISTRY}/v2/"))
-    serve = "trap 'exit 0' TERM; hostname >/tmp/index.html; httpd -f -p ${PORT:-80} -h /tmp & wait"
     for version in "12":
         push(f"busybox:{version}", Labels={"version": version})
-        push(f"web:{version}", {"tmp": 0o1777, "tmp/version": version.encode()}, Cmd=["sh", "-c", serve])
+        push(f"web:{version}", {"tmp": 0o1777, "tmp/version": version.encode()}, Cmd=["sh", "-c", SERVE])
 
 
 if __name__ == "__main__":
