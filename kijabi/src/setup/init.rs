@@ -271,7 +271,10 @@ pub(crate) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlP
         anyhow::Ok(Schedule { folder, s3, every, keep: machine.backup_keep })
     };
     let dashed = |flag: &String| format!("--{}", flag.trim_start_matches('-'));
-    let apiserver_args: Vec<_> = machine.apiserver_arg.iter().map(dashed).collect();
+    let apiserver_args = machine.apiserver_arg.iter().map(dashed);
+    let apiserver_args = apiserver_args.map(cli::SecurityFlags::with_absolute_path);
+    let apiserver_args =
+        apiserver_args.collect::<Result<Vec<_>, _>>().context("--apiserver-arg")?;
     cli::SecurityFlags::of(&apiserver_args).context("--apiserver-arg")?;
     let store_args: Vec<_> = machine.etcd_arg.iter().map(dashed).collect();
     super::store_args::config(&store_args).context("--etcd-arg")?;

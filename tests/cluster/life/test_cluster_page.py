@@ -138,6 +138,14 @@ def test_troubleshooting_a_new_address_and_an_upgrade(debian):
     assert m1.containers() == containers[0]
 
 
+def test_files_are_found_where_init_was_typed(debian):
+    m1 = debian("m1")
+    m1.write("/root/audit.yaml", "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}")
+    flags = "--apiserver-arg audit-policy-file=audit.yaml --apiserver-arg audit-log-path=audit.log"
+    m1.set_up(f"kijabi init {flags}")
+    eventually(lambda: "/api/v1/nodes" in m1.path("/root/audit.log").read_text())
+
+
 def test_the_lab(tmp_path):
     *lines, destroy = example(PAGE, "sh", "lab.sh").splitlines()
     shell = ["env", "-C", ROOT, f"KIJABI_LAB=p{os.getpid()}", f"KIJABI_LAB_DATA={tmp_path}", "bash", "-ec"]

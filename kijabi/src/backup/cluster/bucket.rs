@@ -30,7 +30,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(30);
 const RETRIES_MAX: usize = 4;
 
-/// The variables of this process that say where a store is and who asks.
+/// The variables of this process that say where a store is and who asks. Their files are named so
+/// that a process with another working directory finds them.
 pub(crate) fn variables() -> Variables {
     let known = |name: &str| {
         let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>();
@@ -39,6 +40,11 @@ pub(crate) fn variables() -> Variables {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, value)| known(name) && !value.is_empty())
+        .map(|(name, value)| {
+            let is_file = name == CA_BUNDLE || name.ends_with("_FILE");
+            let whole = std::path::absolute(&value).ok().filter(|_| is_file);
+            (name, whole.map_or(value, |it| it.display().to_string()))
+        })
         .collect()
 }
 
