@@ -116,7 +116,7 @@ def test_in_a_container(debian):
         machine.write("/etc/containers/containers.conf", libraries)
     version = machine.paste("dpkg-deb --field kijabi_*.deb Version").strip().replace("~", "-")
     load, start = example(PAGE, "sh", "podman").replace("VERSION", version).split("\n", 1)
-    machine.paste(f"{load}\nsetsid --fork {start.strip()} &>podman.log")
+    machine.paste(f"{load}\nsetsid --fork {start.strip()} &>podman.log </dev/null")
 
     def stores():
         print(machine.path("/root/podman.log").read_text()[-500:])
