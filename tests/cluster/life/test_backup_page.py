@@ -15,7 +15,6 @@ from life.reader import HOST
 
 pytestmark = [long, pytest.mark.timeout(900)]
 PAGE = "backup.md"
-EXPORT = "export KUBECONFIG=/etc/kubernetes/admin.conf\n"
 URL = "http://127.0.0.1:2379"
 MEMBER = "--name default --initial-cluster default=http://localhost:2380 --initial-advertise-peer-urls http://localhost:2380"
 
@@ -136,7 +135,8 @@ def test_the_store_alone(debian):
     for form in ("", "-w table", "-w json"):
         assert machine.paste(f"{inline(PAGE, 'backup status')} {form}")
     hashes = [typed(machine, it, URL=URL) for it in ("hash FILE", "hash --endpoints")]
-    print(hashes)
+    of_file, *of_members = re.findall(r"\b[0-9a-f]{8,}\b", "".join(hashes))
+    assert of_members == [of_file] * 2, hashes
     assert stop() == ["new", "old"]
     typed(machine, "kijabi export", FILE="exported")
 

@@ -63,9 +63,8 @@ def test_one_machine_from_its_package_to_none(debian):
 
     m1.paste(f"{reset}\n{purge}")
     assert not m1.containers() and not m1.is_running()
-    assert not m1.run(
-        "find /var/lib/kijabi /etc/systemd/system -type f -o -name 'kijabi.*'; nft list tables | grep kijabi || true"
-    )
+    assert not m1.run("find /var/lib/kijabi /etc/systemd/system -type f -o -name 'kijabi.*'")
+    assert "kijabi" not in m1.run("nft list tables")
 
 
 def test_five_machines(debian):
