@@ -6,25 +6,14 @@ import shutil
 
 import pytest
 
-from harness import lab
+from harness import crds, lab
 from harness.pages import example
 from life import long
 
 pytestmark = [long, pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")]
 PAGE = "testing.md"
-DEFINITION = {
-    "apiVersion": "apiextensions.k8s.io/v1",
-    "kind": "CustomResourceDefinition",
-    "metadata": {"name": "things.example.com"},
-    "spec": {
-        "group": "example.com",
-        "scope": "Cluster",
-        "names": {"plural": "things", "kind": "Thing"},
-        "versions": [
-            {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object"}}}
-        ],
-    },
-}
+DEFINITION = crds.definition(None, "Thing", "example.com", v1=crds.fields())
+DEFINITION |= {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
 
 
 def test_the_commands(tmp_path):
