@@ -4,6 +4,8 @@
 //! that thread next needs room, so after a burst idle threads hold pages in which nothing is used.
 //! No option of mimalloc's changes that: its own regular look counts allocations, not time.
 
+mod recent;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,50 +13,88 @@ use std::time::Duration;
 use kijabi_common::clock::{self, Instant};
 pub use mimalloc::MiMalloc;
 
-/// mimalloc aligns a block to this, or to its size if that is less.
+use self::recent::Class;
+
+/// mimalloc aligns a block of at least this size to it.
 const NATURAL_ALIGNMENT: usize = 16;
 
-/// mimalloc by its plain calls wherever they align enough. [`MiMalloc`] always asks for an alignment,
-/// which is slower and rounds large blocks up.
+/// mimalloc behind each thread's recently freed blocks, and by its plain calls wherever they align
+/// enough. [`MiMalloc`] always asks for an alignment, which is slower and rounds large blocks up.
 #[derive(Debug)]
 pub struct Allocator;
 
-fn is_natural(alignment: usize, size: usize) -> bool {
-    alignment <= NATURAL_ALIGNMENT && alignment <= size
+/// The class of a block that a thread may keep when it is freed.
+#[inline]
+fn class_of(size: usize, alignment: usize) -> Option<Class> {
+    (alignment <= NATURAL_ALIGNMENT && size <= recent::BLOCK_BYTES_MAX).then(|| Class::of(size))
 }
 
 #[allow(
     unsafe_code,
-    reason = "each call passes its contract on to mimalloc, whose `free` takes any block"
+    reason = "a block's layout tells its class; all else is mimalloc's, whose `free` takes any block"
 )]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if is_natural(layout.align(), layout.size()) {
-            unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() }
-        } else {
-            unsafe { MiMalloc.alloc(layout) }
+        match class_of(layout.size(), layout.align()) {
+            Some(class) => recent::take(class),
+            None if layout.align() <= NATURAL_ALIGNMENT => unsafe {
+                libmimalloc_sys::mi_malloc(layout.size()).cast()
+            },
+            None => unsafe { MiMalloc.alloc(layout) },
         }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        let Some(class) = class_of(layout.size(), layout.align()) else {
+            return unsafe { MiMalloc.alloc_zeroed(layout) };
+        };
+        let block = recent::take(class);
+        if !block.is_null() {
+            unsafe { block.write_bytes(0, layout.size()) };
+        }
+        block
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe { MiMalloc.dealloc(block, layout) }
+        match class_of(layout.size(), layout.align()) {
+            Some(class) => unsafe { recent::put(block, class) },
+            None => unsafe { MiMalloc.dealloc(block, layout) },
+        }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if is_natural(layout.align(), size) {
-            unsafe { libmimalloc_sys::mi_realloc(block.cast(), size).cast() }
-        } else {
-            unsafe { MiMalloc.realloc(block, layout, size) }
+        match (class_of(layout.size(), layout.align()), class_of(size, layout.align())) {
+            (None, None) if layout.align() <= NATURAL_ALIGNMENT => unsafe {
+                libmimalloc_sys::mi_realloc(block.cast(), size).cast()
+            },
+            (None, None) => unsafe { MiMalloc.realloc(block, layout, size) },
+            (from, to) if from == to => block,
+            _ => unsafe {
+                let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !moved.is_null() {
+                    moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+                    self.dealloc(block, layout);
+                }
+                moved
+            },
         }
     }
+}
+
+/// Lets this thread keep the blocks that it has freed last. It must call [`stop_keeping`] before it ends.
+pub fn keep_recent() {
+    if !recent::is_on() {
+        recent::reset(true);
+    }
+}
+
+/// Frees the blocks that this thread has kept, and keeps no more.
+pub fn stop_keeping() {
+    recent::reset(false);
 }
 
 /// Time between two looks of a thread, at least.
@@ -72,6 +112,7 @@ pub fn give_back() {
         return;
     }
     LAST.set(Some(now));
+    recent::reset(recent::is_on());
     #[allow(unsafe_code, reason = "a C function that may be called at any time, by any thread")]
     unsafe {
         libmimalloc_sys::mi_collect(true);
@@ -96,6 +137,27 @@ pub fn use_built_in_name_services() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[allow(unsafe_code, reason = "it calls the allocator")]
+    fn a_block_keeps_its_bytes_at_every_size_and_a_reused_one_is_zeroed() {
+        keep_recent();
+        let layout = |size| Layout::from_size_align(size, 1).unwrap();
+        let sizes = [1, 16, 17, 129, 160, 5_000, 32_768, 32_769, 100_000];
+        for (from, to) in sizes.into_iter().flat_map(|from| sizes.map(|to| (from, to))) {
+            unsafe {
+                let block = Allocator.alloc_zeroed(layout(from));
+                assert!(std::slice::from_raw_parts(block, from).iter().all(|byte| *byte == 0));
+                block.write_bytes(7, from);
+                let block = Allocator.realloc(block, layout(from), to);
+                assert!(libmimalloc_sys::mi_usable_size(block.cast()) >= to);
+                let kept = std::slice::from_raw_parts(block, from.min(to));
+                assert!(kept.iter().all(|byte| *byte == 7), "{from} to {to}");
+                Allocator.dealloc(block, layout(to));
+            }
+        }
+        stop_keeping();
+    }
 
     #[test]
     #[allow(unsafe_code, reason = "it calls the allocator")]
