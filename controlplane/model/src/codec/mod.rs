@@ -5,7 +5,9 @@
 //! `apiVersion`, and the fields that Go would write even if the client left them out, so rules may
 //! rely on the normal form.
 
+mod in_place;
 pub mod json;
+pub mod plain;
 pub mod protobuf;
 pub mod special;
 mod typed;
@@ -86,6 +88,19 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
             "the object provided is unrecognized (must be of type {kind}): {why} ({shown})"
         ))
     };
+    if media == Media::Json
+        && let Some(mut object) = plain::read(body)
+        && let Some(named) = plainly_named(&object)
+    {
+        return decode_with(named, expected, |target| {
+            if in_place::normalize(&mut object, target) {
+                return Ok(Decoded { object, strict: Vec::new() });
+            }
+            // Reports come in the order of the text.
+            drop(object);
+            typed::decode(json::parse(body)?, target)
+        });
+    }
     let (node, duplicates) = match media {
         Media::Json => {
             let node = json::parse(body).map_err(|why| unrecognized(&interpreted(&why)))?;
@@ -211,11 +226,26 @@ fn named(node: &Node) -> Result<Named, String> {
     Named::from_parts(&api_version, kind)
 }
 
-/// Decodes a body as what it says it is, and checks that this is what is expected.
+/// The same of a value, unless that is an error.
+fn plainly_named(object: &Value) -> Option<Named> {
+    let fields = object.as_object()?;
+    let text = |name: &str| fields.get(name).map_or(Some(""), Value::as_str);
+    Named::from_parts(text("apiVersion")?, text("kind")?.into()).ok()
+}
+
 fn decode_as(
-    mut named: Named,
+    named: Named,
     expected: Expected<'_>,
     read: impl FnOnce(&'static Type) -> Result<Node, String>,
+) -> Result<Decoded, DecodeError> {
+    decode_with(named, expected, |target| typed::decode(read(target)?, target))
+}
+
+/// Decodes a body as what it says it is, and checks that this is what is expected.
+fn decode_with(
+    mut named: Named,
+    expected: Expected<'_>,
+    decode: impl FnOnce(&'static Type) -> Result<Decoded, String>,
 ) -> Result<Decoded, DecodeError> {
     if named.kind.is_empty() {
         named.kind = expected.kind.into();
@@ -239,8 +269,7 @@ fn decode_as(
             named.api_version()
         ))
     })?;
-    let node = read(target).map_err(|why| refuse(&why))?;
-    let mut decoded = typed::decode(node, target).map_err(|why| refuse(&why))?;
+    let mut decoded = decode(target).map_err(|why| refuse(&why))?;
     if named.kind != expected.kind || (named.group != expected.group && !is_options(expected)) {
         let from = target.go_name();
         let into = format!("{}.{}", internal_package(expected.group), expected.kind);
@@ -275,11 +304,11 @@ fn target(named: &Named, expected: Expected<'_>) -> Option<&'static Type> {
     if is_options(expected) && named.kind == expected.kind {
         return known;
     }
-    let found = schema::type_of_kind(&named.group, &named.version, &named.kind);
-    let custom = known.is_none()
-        && (named.group.as_str(), named.version.as_str(), named.kind.as_str())
-            == (expected.group, expected.version, expected.kind);
-    found.or(custom.then(schema::custom_object))
+    let Named { group, version, kind } = named;
+    if (Expected { group, version, kind }) == expected {
+        return known.or_else(|| Some(schema::custom_object()));
+    }
+    schema::type_of_kind(group, version, kind)
 }
 
 /// The Go package of a group's internal types.

@@ -101,9 +101,25 @@ pub fn time_value(time: Timestamp, precision: Precision) -> Value {
         return Value::Null;
     }
     Value::String(match precision {
-        Precision::Seconds => time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-        Precision::Micros => time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
+        Precision::Seconds => format!("{time:.0}"),
+        Precision::Micros => format!("{time:.6}"),
     })
+}
+
+/// Whether a text is a time in whole seconds as [`time_value`] writes it, of the years 1000 to 2999.
+pub(super) fn is_normal_time(text: &str) -> bool {
+    let fits = |(byte, layout): (u8, &u8)| match layout {
+        b'0' => byte.is_ascii_digit(),
+        _ => byte == *layout,
+    };
+    if text.len() != 20 || !text.bytes().zip(b"0000-00-00T00:00:00Z").all(fits) {
+        return false;
+    }
+    let pair =
+        |at: usize| ((text.as_bytes()[at] - b'0') * 10 + text.as_bytes()[at + 1] - b'0') as i8;
+    let year = i16::from(pair(0)) * 100 + i16::from(pair(2));
+    let civil = jiff::civil::DateTime::new(year, pair(5), pair(8), pair(11), pair(14), pair(17), 0);
+    (1_000..3_000).contains(&year) && civil.is_ok()
 }
 
 /// Whether a time is Go's zero time, the first of January of the year 1.

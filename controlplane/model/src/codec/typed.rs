@@ -7,7 +7,7 @@
 use serde_json::{Map, Value};
 
 use super::json::{self, Node};
-use super::special;
+use super::{in_place, special};
 use crate::schema::{Element, Field, Shape, Type};
 
 /// Kubernetes reports at most this many unknown or duplicate fields.
@@ -40,8 +40,18 @@ pub(super) fn decode(node: Node, target: &'static Type) -> Result<Decoded, Strin
 }
 
 /// A value of a type, checked and brought to the form that Go would write.
-pub fn normal(value: Value, target: &'static Type) -> Result<Decoded, String> {
+pub fn normal(mut value: Value, target: &'static Type) -> Result<Decoded, String> {
+    if in_place::normalize(&mut value, target) {
+        return Ok(Decoded { object: value, strict: Vec::new() });
+    }
     decode(value.into(), target)
+}
+
+/// The normal form of one value, if there is nothing to report about it.
+pub(super) fn unreported(node: Node, element: &Element) -> Option<Value> {
+    let mut decoder = Decoder::default();
+    let value = decoder.value(node, element).ok()?;
+    (decoder.saved.is_none() && decoder.strict.is_empty()).then_some(value)
 }
 
 /// Any JSON as it is, with reports of duplicate fields.
@@ -318,7 +328,7 @@ fn finish(object: &mut Map<String, Value>, target: &'static Type) {
     }
 }
 
-fn is_left_out(field: &Field, value: &Value) -> bool {
+pub(super) fn is_left_out(field: &Field, value: &Value) -> bool {
     if !field.omit_empty {
         return false;
     }
@@ -345,7 +355,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Go writes structures even if empty: `omitempty` does not apply to them.
-fn is_written_when_absent(field: &Field) -> bool {
+pub(super) fn is_written_when_absent(field: &Field) -> bool {
     if !field.omit_empty {
         return true;
     }
@@ -379,7 +389,6 @@ pub(crate) fn zero(element: &Element) -> Value {
 }
 
 fn zero_structure(target: &'static Type) -> Value {
-    let mut object = Map::new();
-    finish(&mut object, target);
-    Value::Object(object)
+    let written = target.fields.iter().filter(|field| is_written_when_absent(field));
+    written.map(|field| (field.name, zero(&field.element))).collect()
 }

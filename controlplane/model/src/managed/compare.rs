@@ -4,12 +4,13 @@
 //! trap: a field that appears counts with all its parents that appeared with it, while the field set of
 //! an applied configuration counts only leaves and items.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::place::{Atom, List, Place, item_step};
-use super::set::{PathElement, Set};
+use super::set::{Entry, PathElement, Set};
 
 /// The difference between two objects.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,9 +22,10 @@ pub(super) struct Comparison {
 
 /// Compares two objects at a place.
 pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison {
-    let mut walker = Walker { out: Comparison::default(), path: Vec::new() };
-    walker.compare(place, Some(old), Some(new));
-    walker.out
+    let mut found = Difference::default();
+    found.compare(place, Some(old), Some(new));
+    let Difference { removed, modified, added } = found;
+    Comparison { removed: removed.below, modified: modified.below, added: added.below }
 }
 
 impl Comparison {
@@ -36,9 +38,12 @@ impl Comparison {
     }
 }
 
-struct Walker {
-    out: Comparison,
-    path: Vec<PathElement>,
+/// What differs at one path and below it.
+#[derive(Default)]
+struct Difference {
+    removed: Entry,
+    modified: Entry,
+    added: Entry,
 }
 
 /// A list or map that holds nothing, or is not there.
@@ -55,7 +60,7 @@ fn same_kind(a: &Atom<'_>, b: &Atom<'_>) -> bool {
     std::mem::discriminant(a) == std::mem::discriminant(b)
 }
 
-impl Walker {
+impl Difference {
     fn compare(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
         let is_leaf = match (old, new) {
             (Some(old_value), Some(new_value)) => {
@@ -70,9 +75,9 @@ impl Walker {
         };
         if !is_leaf {
             if old.is_none() {
-                self.out.added.insert(&self.path);
+                self.added.member = true;
             } else if new.is_none() {
-                self.out.removed.insert(&self.path);
+                self.removed.member = true;
             }
         }
     }
@@ -107,34 +112,50 @@ impl Walker {
 
     fn leaf(&mut self, old: Option<&Value>, new: Option<&Value>) -> bool {
         match (old, new) {
-            (None, _) => self.out.added.insert(&self.path),
-            (_, None) => self.out.removed.insert(&self.path),
-            (Some(old), Some(new)) if !equal(old, new) => self.out.modified.insert(&self.path),
+            (None, _) => self.added.member = true,
+            (_, None) => self.removed.member = true,
+            (Some(old), Some(new)) if !equal(old, new) => self.modified.member = true,
             _ => {}
         }
         true
     }
 
     fn at(&mut self, step: PathElement, inner: impl FnOnce(&mut Self)) {
-        self.path.push(step);
-        inner(self);
-        self.path.pop();
+        let mut found = Self::default();
+        inner(&mut found);
+        for (own, below) in
+            [(&mut self.removed, found.removed), (&mut self.modified, found.modified)]
+        {
+            if !below.is_empty() {
+                own.below.add(step.clone(), below);
+            }
+        }
+        if !found.added.is_empty() {
+            self.added.below.add(step, found.added);
+        }
     }
 
     fn fields(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
-        let old = old.and_then(Value::as_object);
-        let new = new.and_then(Value::as_object);
-        let mut names: Vec<&String> =
-            old.into_iter().chain(new).flat_map(|one| one.keys()).collect();
-        names.sort_unstable();
-        names.dedup();
-        for name in names {
-            let (old, new) = (old.and_then(|one| one.get(name)), new.and_then(|one| one.get(name)));
+        let [mut olds, mut news] =
+            [old, new].map(|one| one.and_then(Value::as_object).into_iter().flatten().peekable());
+        loop {
+            // Both are sorted by name.
+            let (name, order) = match (olds.peek(), news.peek()) {
+                (None, None) => return,
+                (Some(old), None) => (old.0, Ordering::Less),
+                (None, Some(new)) => (new.0, Ordering::Greater),
+                (Some(old), Some(new)) => {
+                    let order = old.0.cmp(new.0);
+                    (if order.is_le() { old.0 } else { new.0 }, order)
+                }
+            };
+            let old = olds.next_if(|_| order.is_le()).map(|(_, value)| value);
+            let new = news.next_if(|_| order.is_ge()).map(|(_, value)| value);
             if old == new {
                 continue;
             }
             let inner = place.field(name).0.unwrap_or(Place::Anything);
-            self.at(["f:", name].concat(), |walker| walker.compare(inner, old, new));
+            self.at(["f:", name].concat(), |found| found.compare(inner, old, new));
         }
     }
 
@@ -150,10 +171,12 @@ impl Walker {
         let mut new = grouped(list, holder, item, new);
         for (step, was) in old {
             let is = new.remove(&step).unwrap_or_default();
-            self.at(step, |walker| walker.item(item, &was, &is));
+            if was != is {
+                self.at(step, |found| found.item(item, &was, &is));
+            }
         }
         for (step, is) in new {
-            self.at(step, |walker| walker.item(item, &[], &is));
+            self.at(step, |found| found.item(item, &[], &is));
         }
     }
 
@@ -163,22 +186,18 @@ impl Walker {
             ([] | [_], [] | [_]) => {
                 self.compare(item, was.first().copied(), is.first().copied());
             }
-            ([_, _, ..], [_, _, ..]) => {
-                if was != is {
-                    self.out.modified.insert(&self.path);
-                }
-            }
+            ([_, _, ..], [_, _, ..]) => self.modified.member = true,
             ([_, _, ..], _) => {
                 if let Some(one) = is.first() {
                     self.compare(item, None, Some(one));
                 }
-                self.out.removed.insert(&self.path);
+                self.removed.member = true;
             }
             _ => {
                 if let Some(one) = was.first() {
                     self.compare(item, Some(one), None);
                 }
-                self.out.added.insert(&self.path);
+                self.added.member = true;
             }
         }
     }

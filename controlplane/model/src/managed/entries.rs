@@ -128,7 +128,7 @@ fn entry(one: Entry) -> Value {
         out.insert("time".into(), special::time_value(time, Precision::Seconds));
     }
     out.insert("fieldsType".into(), "FieldsV1".into());
-    out.insert("fieldsV1".into(), one.unread.unwrap_or_else(|| one.set.to_json()));
+    out.insert("fieldsV1".into(), one.unread.unwrap_or_else(|| one.set.into_json()));
     if !one.manager.subresource.is_empty() {
         out.insert("subresource".into(), json!(one.manager.subresource));
     }

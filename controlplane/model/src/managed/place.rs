@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use super::set::PathElement;
-use crate::codec::zero;
+use crate::codec::{plain, zero};
 use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 /// A place in the schema.
@@ -249,6 +249,16 @@ pub(super) fn item_step(
     let Atom::Map { place, .. } = item.atom(Some(value)) else {
         return Err("associative list may not have non-map types".into());
     };
+    if let [name] = names.as_slice()
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && let Some(value) = fields.get(*name)
+    {
+        let mut step = Vec::with_capacity(64);
+        step.extend([b"k:{\"", name.as_bytes(), b"\":"].into_iter().flatten());
+        plain::write(&mut step, value);
+        step.push(b'}');
+        return String::from_utf8(step).map_err(|error| error.to_string());
+    }
     let mut key = serde_json::Map::new();
     for name in &names {
         let found = fields.get(*name).cloned().or_else(|| place.default_of(name));

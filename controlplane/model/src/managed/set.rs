@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::codec::plain;
+
 /// A step of a path as `fieldsV1` writes it: `f:name`, `k:{"name":"c"}`, `v:"x"` or `i:0`.
 pub(super) type PathElement = String;
 
@@ -16,10 +18,17 @@ pub(super) struct Set {
     entries: BTreeMap<PathElement, Entry>,
 }
 
+/// Whether a path is in a set, and the paths that continue it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Entry {
-    member: bool,
-    below: Set,
+pub(super) struct Entry {
+    pub(super) member: bool,
+    pub(super) below: Set,
+}
+
+impl Entry {
+    pub(super) fn is_empty(&self) -> bool {
+        !self.member && self.below.is_empty()
+    }
 }
 
 impl Set {
@@ -38,7 +47,7 @@ impl Set {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.values().all(|one| !one.member && one.below.is_empty())
+        self.entries.values().all(Entry::is_empty)
     }
 
     pub(super) fn has(&self, path: &[PathElement]) -> bool {
@@ -83,10 +92,15 @@ impl Set {
             return;
         }
         for (step, entry) in other.entries {
-            let own = self.entries.entry(step).or_default();
-            own.member |= entry.member;
-            own.below.extend(entry.below);
+            self.add(step, entry);
         }
+    }
+
+    /// Adds the paths that begin with a step.
+    pub(super) fn add(&mut self, step: PathElement, entry: Entry) {
+        let own = self.entries.entry(step).or_default();
+        own.member |= entry.member;
+        own.below.extend(entry.below);
     }
 
     /// [`Set::difference`] in place.
@@ -175,33 +189,31 @@ impl Set {
     }
 
     /// The `fieldsV1` form.
-    pub(super) fn to_json(&self) -> Value {
-        let mut map = Map::new();
-        for (step, entry) in &self.entries {
-            let mut below = entry.below.to_json();
-            let is_empty = below.as_object().is_none_or(Map::is_empty);
-            if is_empty && !entry.member {
-                continue;
+    pub(super) fn into_json(self) -> Value {
+        self.into_fields(false)
+    }
+
+    fn into_fields(self, is_member: bool) -> Value {
+        let mut fields = Vec::with_capacity(self.entries.len());
+        for (step, Entry { member, below }) in self.entries {
+            let below = below.into_fields(member);
+            if member || below.as_object().is_some_and(|below| !below.is_empty()) {
+                if is_member && fields.is_empty() {
+                    fields.push((".".to_owned(), Value::Object(Map::new())));
+                }
+                fields.push((step, below));
             }
-            if entry.member && !is_empty {
-                below["."] = Value::Object(Map::new());
-            }
-            map.insert(step.clone(), below);
         }
-        Value::Object(map)
+        Value::Object(plain::map_of(fields.into_iter()))
     }
 
     /// Reads the `fieldsV1` form; steps of unknown kinds are skipped.
     pub(super) fn from_json(value: &Value) -> Set {
-        let mut out = Set::default();
-        for (step, below) in value.as_object().into_iter().flatten() {
-            if !["f:", "k:", "v:", "i:"].iter().any(|kind| step.starts_with(kind)) {
-                continue;
-            }
-            let entry = Entry { member: is_member(below), below: Set::from_json(below) };
-            out.entries.insert(step.clone(), entry);
-        }
-        out
+        let steps = value.as_object().into_iter().flatten();
+        let known = steps
+            .filter(|(step, _)| matches!(step.as_bytes(), [b'f' | b'k' | b'v' | b'i', b':', ..]));
+        let entry = |below| Entry { member: is_member(below), below: Set::from_json(below) };
+        Set { entries: known.map(|(step, below)| (step.clone(), entry(below))).collect() }
     }
 }
 
@@ -238,20 +250,20 @@ mod tests {
     #[test]
     fn the_json_form_survives() {
         let fields = json!({"f:data": {".": {}, "f:k": {}}, "f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}}}}, "f:x": {}});
-        assert_eq!(Set::from_json(&fields).to_json(), fields);
+        assert_eq!(Set::from_json(&fields).into_json(), fields);
     }
 
     #[test]
     fn algebra() {
         let a = Set::from_json(&json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}}));
         let b = Set::from_json(&json!({"f:a": {}, "f:d": {}}));
-        assert_eq!(a.difference(&b).to_json(), json!({"f:a": {"f:b": {}}, "f:c": {}}));
-        assert_eq!(a.intersection(&b).to_json(), json!({"f:a": {}}));
+        assert_eq!(a.difference(&b).into_json(), json!({"f:a": {"f:b": {}}, "f:c": {}}));
+        assert_eq!(a.intersection(&b).into_json(), json!({"f:a": {}}));
         let mut pruned = a.clone();
         pruned.remove_trees(&b);
-        assert_eq!(pruned.to_json(), json!({"f:c": {}}));
+        assert_eq!(pruned.into_json(), json!({"f:c": {}}));
         assert_eq!(
-            a.union(&b).to_json(),
+            a.union(&b).into_json(),
             json!({"f:a": {".": {}, "f:b": {}}, "f:c": {}, "f:d": {}})
         );
         assert!(a.difference(&a).is_empty());

@@ -141,6 +141,9 @@ pub fn refuse_strict(decoded: &Decoded) -> Result<(), PatchError> {
 
 /// Reads a patch that must be an object, with reports of duplicates.
 fn read_object(patch: &[u8]) -> Result<(Value, Vec<String>), String> {
+    if let Some(object) = codec::plain::read(patch).filter(Value::is_object) {
+        return Ok((object, Vec::new()));
+    }
     let node = json::parse(patch)?;
     match node {
         Node::Object(_) | Node::Null => {}

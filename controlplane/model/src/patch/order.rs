@@ -21,34 +21,43 @@ fn identity<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
 
 /// Where items stand in a list, by what identifies them: lists may be long, so they are not searched
 /// again and again.
-pub(super) struct Places(BTreeMap<String, usize>);
+#[derive(Clone, Default)]
+pub(super) struct Places {
+    strings: BTreeMap<String, usize>,
+    /// By their JSON text.
+    others: BTreeMap<String, usize>,
+}
 
 impl Places {
     /// The first place of each item.
     pub(super) fn of(list: &[Value], key: Option<&str>) -> Self {
-        let mut places = BTreeMap::new();
+        let mut places = Self::default();
         for (at, item) in list.iter().enumerate() {
-            if let Some(identity) = identity(item, key) {
-                places.entry(identity.to_string()).or_insert(at);
-            }
+            places.add(item, key, at);
         }
-        Self(places)
+        places
     }
 
     /// The place of an item like this one.
     pub(super) fn find(&self, item: &Value, key: Option<&str>) -> Option<usize> {
-        self.0.get(&identity(item, key)?.to_string()).copied()
+        match identity(item, key)? {
+            Value::String(text) => self.strings.get(text).copied(),
+            other => self.others.get(&other.to_string()).copied(),
+        }
     }
 
     /// Adds an item at a place.
     pub(super) fn add(&mut self, item: &Value, key: Option<&str>, at: usize) {
-        if let Some(identity) = identity(item, key) {
-            self.0.entry(identity.to_string()).or_insert(at);
-        }
+        let entry = match identity(item, key) {
+            Some(Value::String(text)) => self.strings.entry(text.clone()),
+            Some(other) => self.others.entry(other.to_string()),
+            None => return,
+        };
+        entry.or_insert(at);
     }
 }
 
-fn check_keys(list: &[Value], key: Option<&str>) -> Result<(), PatchError> {
+pub(super) fn check_keys(list: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     let Some(key) = key else { return Ok(()) };
     for one in list {
         match one.as_object() {
@@ -75,7 +84,16 @@ pub(super) fn ordered(
     for list in [&merged, wanted, server] {
         check_keys(list, key)?;
     }
-    let (wanted, server) = (Places::of(wanted, key), Places::of(server, key));
+    Ok(by_places(merged, &Places::of(wanted, key), &Places::of(server, key), key))
+}
+
+/// The same for items that have their keys.
+pub(super) fn by_places(
+    merged: Vec<Value>,
+    wanted: &Places,
+    server: &Places,
+    key: Option<&str>,
+) -> Vec<Value> {
     let (mut named, mut others): (Vec<_>, Vec<_>) =
         merged.into_iter().partition(|one| wanted.find(one, key).is_some());
     named.sort_by_cached_key(|one| wanted.find(one, key));
@@ -84,7 +102,7 @@ pub(super) fn ordered(
     let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
     loop {
         let others_first = match (others.peek(), named.peek()) {
-            (None, None) => return Ok(all),
+            (None, None) => return all,
             (Some(_), None) => true,
             (None, Some(_)) => false,
             (Some(other), Some(name)) => {

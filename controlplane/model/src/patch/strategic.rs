@@ -128,7 +128,8 @@ fn merge_fields(mut object: Fields, mut patch: Fields, place: Place) -> Result<F
             object.remove(&key);
             continue;
         }
-        let merged = match (object.remove(&key), value) {
+        let old = object.get_mut(&key).map(Value::take);
+        let merged = match (old, value) {
             (Some(Value::Object(old)), Value::Object(new)) => {
                 let place = place.field(&key)?.place;
                 Some(Value::Object(merge_fields(old, new, place)?))
@@ -151,9 +152,10 @@ fn merge_fields(mut object: Fields, mut patch: Fields, place: Place) -> Result<F
                 without_directives(new)
             }
         };
-        if let Some(merged) = merged {
-            object.insert(key, merged);
-        }
+        match merged {
+            Some(merged) => object.insert(key, merged),
+            None => object.remove(&key),
+        };
     }
     Ok(object)
 }
@@ -281,26 +283,27 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, meta: &Meta) -> Result<Vec<Valu
             meta.place.name()
         )));
     };
-    let (old, new) = special_items(old, new, key)?;
-    let mut merged = old.clone();
-    let mut places = Places::of(&old, Some(key));
-    for one in &new {
-        let Value::Object(fields) = one else { continue };
-        if !fields.contains_key(key) {
-            return Err(no_merge_key(fields, key));
-        }
-        match places.find(one, Some(key)) {
-            Some(at) => {
-                let Value::Object(known) = merged[at].take() else { continue };
-                merged[at] = Value::Object(merge_fields(known, fields.clone(), meta.place)?);
+    let (mut merged, new) = special_items(old, new, key)?;
+    let (wanted, server) = (Places::of(&new, Some(key)), Places::of(&merged, Some(key)));
+    let mut added = Places::default();
+    for one in new {
+        let place = server.find(&one, Some(key)).or_else(|| added.find(&one, Some(key)));
+        match (place, one) {
+            (_, Value::Object(fields)) if !fields.contains_key(key) => {
+                return Err(no_merge_key(&fields, key));
             }
-            None => {
-                places.add(one, Some(key), merged.len());
-                merged.push(one.clone());
+            (Some(at), Value::Object(fields)) => {
+                let Value::Object(known) = merged[at].take() else { continue };
+                merged[at] = Value::Object(merge_fields(known, fields, meta.place)?);
+            }
+            (_, one) => {
+                added.add(&one, Some(key), merged.len());
+                merged.push(one);
             }
         }
     }
-    order::ordered(merged, &new, &old, Some(key))
+    order::check_keys(&merged, Some(key))?;
+    Ok(order::by_places(merged, &wanted, &server, Some(key)))
 }
 
 /// Items with a directive: those to delete are deleted, `replace` empties the list first.
@@ -347,14 +350,17 @@ fn discard_nulls(value: &mut Value) {
 }
 
 /// The value without directives, or `None` if it is one itself.
-fn without_directives(value: Value) -> Option<Value> {
+fn without_directives(mut value: Value) -> Option<Value> {
+    drop_directives(&mut value).then_some(value)
+}
+
+/// Whether the value stays.
+fn drop_directives(value: &mut Value) -> bool {
     match value {
-        Value::Object(fields) if fields.contains_key(DIRECTIVE) => None,
-        Value::Object(fields) => {
-            let kept = |(key, value)| without_directives(value).map(|value| (key, value));
-            Some(Value::Object(fields.into_iter().filter_map(kept).collect()))
-        }
-        Value::Array(items) => Some(items.into_iter().filter_map(without_directives).collect()),
-        other => Some(other),
+        Value::Object(fields) if fields.contains_key(DIRECTIVE) => return false,
+        Value::Object(fields) => fields.retain(|_, value| drop_directives(value)),
+        Value::Array(items) => items.retain_mut(drop_directives),
+        _ => {}
     }
+    true
 }

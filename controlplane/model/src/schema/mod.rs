@@ -175,6 +175,7 @@ pub struct TypeRef(u16);
 struct Table {
     types: Vec<Type>,
     by_name: BTreeMap<&'static str, TypeRef>,
+    /// By kind, group and version: what tells most comes first.
     by_kind: BTreeMap<(&'static str, &'static str, &'static str), TypeRef>,
 }
 
@@ -186,7 +187,7 @@ fn table() -> &'static Table {
         let by_name = refs().map(|(one, at)| (one.name, TypeRef(at))).collect();
         let by_kind = refs()
             .filter(|(one, _)| one.kind)
-            .map(|(one, at)| ((one.package.group, one.package.version, one.short), TypeRef(at)))
+            .map(|(one, at)| ((one.short, one.package.group, one.package.version), TypeRef(at)))
             .collect();
         Table { types, by_name, by_kind }
     })
@@ -203,7 +204,7 @@ pub fn type_of_kind(group: &str, version: &str, kind: &str) -> Option<&'static T
     // These few kinds of the meta package are served as `v1`.
     let shared = ["Status", "APIGroup", "APIGroupList", "APIResourceList", "APIVersions"];
     let group = if group.is_empty() && shared.contains(&kind) { "meta.k8s.io" } else { group };
-    table().by_kind.get(&(group, version, kind)).map(|found| found.get())
+    table().by_kind.get(&(kind, group, version)).map(|found| found.get())
 }
 
 /// The type of objects of custom resources.
