@@ -241,6 +241,9 @@ pub fn is_path_segment(name: &str) -> bool {
 
 /// Where the path begins that a `proxy` subresource hands on.
 fn proxied_from(path: &str) -> Option<usize> {
+    if !path.contains("/proxy") {
+        return None;
+    }
     let segments: Vec<&str> = path.split('/').take(8).collect();
     let front = match *segments.as_slice() {
         ["", "api", _, "namespaces", _, "pods" | "services", _, "proxy"] => 8,
@@ -280,7 +283,13 @@ fn decode_segments(path: &str) -> Result<Vec<String>, BadTarget> {
     if inner.is_empty() {
         return Ok(Vec::new());
     }
-    inner.split('/').enumerate().map(|(at, raw)| decode_segment(at, raw)).collect()
+    let mut segments = Vec::with_capacity(9);
+    for (at, raw) in inner.split('/').enumerate() {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+        let is_plain = at < SEGMENTS_MAX && !raw.is_empty() && raw.bytes().all(is_plain);
+        segments.push(if is_plain { raw.to_owned() } else { decode_segment(at, raw)? });
+    }
+    Ok(segments)
 }
 
 fn decode_segment(at: usize, raw: &str) -> Result<String, BadTarget> {

@@ -87,7 +87,7 @@ impl Router {
         if !self.serves(info) {
             return self.unknown(info);
         }
-        if (info.api_group.as_str(), info.full_resource().as_str()) == ("", "pods/log") {
+        if (&*info.api_group, &*info.resource, &*info.subresource) == ("", "pods", "log") {
             return Box::pin(self.logs.answer(request)).await;
         }
         if Connections::answers(info) {

@@ -20,6 +20,7 @@ use kijabi_common::panics;
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
 use kijabi_net::conversation::Heard;
+use kijabi_net::gather::Gather;
 use kijabi_net::shares::{self, Shares};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -27,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
 
 use crate::audit::ClientAddress;
 use crate::body::{BoxError, ReadOn};
@@ -144,6 +146,11 @@ impl Connections {
             }
         };
         let identity = Arc::new(self.tls.identify(stream.get_ref().1.peer_certificates()));
+        // The answers and events of many streams become ready together, and share a record and a packet.
+        let stream = match stream.get_ref().1.alpn_protocol() {
+            Some(b"h2") => Either::Left(Gather::always(stream)),
+            _ => Either::Right(stream),
+        };
         let filters = self.filters.clone();
         // A client that proved nothing gets one refusal a connection: many requests in one are the
         // cheapest way to keep a server busy.

@@ -15,7 +15,7 @@ pub(crate) fn timestamp() -> String {
 pub(crate) fn timestamp_after(seconds: i64) -> String {
     let now = clock::wall_ms() as i64 / 1_000;
     let at = Timestamp::from_second(now.saturating_add(seconds));
-    at.unwrap_or(Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    format!("{:.0}", at.unwrap_or(Timestamp::MAX))
 }
 
 pub(crate) fn new_uid() -> String {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
+use http::{HeaderValue, Uri};
 use hyper_util::rt::TokioIo;
 use kijabi_net::gather::Gather;
 use kijabi_net::tls::{self, Identity, Trust};
@@ -15,12 +15,13 @@ use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
+use tower::util::BoxService;
 
-use crate::Error;
+use crate::{Error, Link};
 
 /// Together they bound how long a stream stays on a member that hangs.
-const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// PEM files for `https://` endpoints. They are read for each connection, so they can be rotated.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +56,7 @@ impl TlsFiles {
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -65,12 +66,21 @@ enum Target {
     Tcp(Uri, Option<TlsFiles>),
 }
 
+/// Where a member is, and how long connecting to it may take.
+#[derive(Clone, Debug)]
+pub(crate) struct Route {
+    target: Target,
+    /// The scheme and authority of its requests.
+    origin: Uri,
+    timeout: Duration,
+}
+
 /// How one member is reached. Its channels send the frames of concurrent requests in one write.
 #[derive(Debug)]
 pub struct Dialer {
     endpoint: Endpoint,
-    target: Target,
-    timeout: Duration,
+    route: Route,
+    user_agent: HeaderValue,
 }
 
 impl Dialer {
@@ -92,37 +102,53 @@ impl Dialer {
         } else {
             return Err(Error("must start with http://, https:// or unix://".to_owned()));
         };
+        let origin = match &target {
+            Target::Tcp(uri, _) => uri.clone(),
+            Target::Unix(_) => Uri::from_static("http://localhost"),
+        };
         // tonic sees a plain connection and never dials this address.
-        let mut endpoint = Endpoint::from_static("http://localhost")
+        let endpoint = Endpoint::from_static("http://localhost")
+            .origin(origin.clone())
             .http2_keep_alive_interval(KEEPALIVE_PERIOD)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .user_agent(user_agent)
             .map_err(Error::of)?;
-        if let Target::Tcp(uri, _) = &target {
-            endpoint = endpoint.origin(uri.clone());
-        }
-        Ok(Self { endpoint, target, timeout })
+        let user_agent = user_agent.parse().map_err(Error::of)?;
+        Ok(Self { endpoint, route: Route { target, origin, timeout }, user_agent })
     }
 
     /// A channel that connects on first use.
     pub fn lazy(self) -> Channel {
-        let Self { endpoint, target, timeout } = self;
-        let connector = tower::service_fn(move |_: Uri| dial(target.clone(), timeout));
-        endpoint.connect_with_connector_lazy(connector)
+        self.endpoint.connect_with_connector_lazy(self.route.connector())
     }
 
     /// A channel that is connected.
     pub async fn connect(self) -> Result<Channel, Error> {
-        let Self { endpoint, target, timeout } = self;
-        let connector = tower::service_fn(move |_: Uri| dial(target.clone(), timeout));
-        endpoint.connect_with_connector(connector).await.map_err(Error::of)
+        self.endpoint.connect_with_connector(self.route.connector()).await.map_err(Error::of)
+    }
+
+    /// A link, which connects on first use.
+    pub fn link(self) -> Link {
+        Link::new(self.route, self.user_agent)
     }
 }
 
-/// tonic's own timeout would not be a `ConnectError`, which tells that nothing was sent.
-async fn dial(target: Target, timeout: Duration) -> io::Result<TokioIo<Gather<Box<dyn Stream>>>> {
-    let stream = tokio::time::timeout(timeout, open(target, timeout)).await??;
-    Ok(TokioIo::new(Gather::always(stream)))
+type Dialed = TokioIo<Gather<Box<dyn Stream>>>;
+
+impl Route {
+    pub(crate) fn origin(&self) -> Uri {
+        self.origin.clone()
+    }
+
+    fn connector(self) -> BoxService<Uri, Dialed, io::Error> {
+        BoxService::new(tower::service_fn(move |_: Uri| self.clone().dial()))
+    }
+
+    /// tonic's own timeout would not be a `ConnectError`, which tells that nothing was sent.
+    pub(crate) async fn dial(self) -> io::Result<Dialed> {
+        let stream = tokio::time::timeout(self.timeout, open(self.target, self.timeout)).await??;
+        Ok(TokioIo::new(Gather::always(stream)))
+    }
 }
 
 async fn open(target: Target, timeout: Duration) -> io::Result<Box<dyn Stream>> {

@@ -1,6 +1,7 @@
 //! Connections to a member of the store, or of etcd: endpoint URLs, TLS, keep-alive and login.
 
 mod dial;
+mod link;
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
 pub use self::dial::{Dialer, TlsFiles};
+pub use self::link::Link;
 
 /// Why a member cannot be used.
 #[derive(Debug, thiserror::Error)]

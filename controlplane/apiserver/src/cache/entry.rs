@@ -11,7 +11,7 @@ use kijabi_meta::kind::Kind;
 use kijabi_meta::schema::Type;
 use serde_json::Value;
 
-use crate::storage::{EncodedObject, Record, Revision, StoreError, decode};
+use crate::storage::{EncodedObject, Record, Revision, StoreError, decode, parse};
 
 /// The fields that some kind can be selected by; those a kind supports are kept with its objects.
 pub const SELECTABLE: &[&str] = &[
@@ -115,7 +115,7 @@ impl Entry {
 
     /// The object.
     pub fn object(&self) -> Value {
-        serde_json::from_slice(self.encoded.bytes()).expect("it was encoded from a JSON value")
+        parse(self.encoded.bytes()).expect("it was encoded from a JSON value")
     }
 
     /// The object, parsed once and kept: for the few that many requests read.

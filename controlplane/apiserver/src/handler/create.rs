@@ -6,6 +6,7 @@
 
 use http::StatusCode;
 use kijabi_common::rng;
+use kijabi_meta::codec::plain;
 use kijabi_meta::objectmeta;
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ use super::{Call, Handlers, decode, is_terminating, managed, meta};
 use crate::admission::Operation;
 use crate::body::RequestBody;
 use crate::exchange::Response;
-use crate::limits::GENERATE_NAME_TRIES;
+use crate::limits::{GENERATE_NAME_TRIES, TYPICAL_OBJECT_BYTES};
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::stamps::fill_metadata;
@@ -81,7 +82,11 @@ impl Handlers {
         }
         let generates = given.is_empty() && !meta(&object, "generateName").is_empty();
         // Kinds derive fields from the name, so each name starts from the unprepared object.
-        let unprepared = generates.then(|| serde_json::to_vec(&object).unwrap_or_default());
+        let unprepared = generates.then(|| {
+            let mut text = Vec::with_capacity(TYPICAL_OBJECT_BYTES / 4);
+            plain::write(&mut text, &object);
+            text
+        });
         let mut first = Some(object);
         for tries_left in (0..GENERATE_NAME_TRIES).rev() {
             let again = || serde_json::from_slice(unprepared.as_ref()?).ok();

@@ -11,13 +11,11 @@ use bytes::Bytes;
 use kijabi_common::backoff::Backoff;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse, compare,
-    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
-    request_op, response_op,
+    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseGrantResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
+    StatusResponse, TxnRequest, TxnResponse, compare, request_op, response_op,
 };
 use kijabi_proto::mvccpb::KeyValue;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::key::{ROOT, is_of};
@@ -25,7 +23,7 @@ use super::members::{Members, StoreOverride, StoreTls};
 use super::{
     AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError, author, encryption,
 };
-use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX, STORE_TRIES_MAX};
+use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_TRIES_MAX};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(25), max: Duration::from_millis(200) };
 
@@ -253,7 +251,7 @@ impl Client {
     async fn range(&self, request: RangeRequest) -> Result<Page, StoreError> {
         let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
-            match self.range_once(timed(request.clone())).await {
+            match self.range_once(request.clone(), STORE_REQUEST_TIMEOUT).await {
                 Ok(response) => {
                     self.learn(sealed(response.kvs.iter())).await?;
                     return Ok(self.page_of(response));
@@ -390,9 +388,8 @@ impl Client {
     async fn send(&self, key: &Key, request: TxnRequest) -> Result<TxnResponse, StoreError> {
         let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
-            let request = timed(request.clone());
-            let send = |channel| async move { kv(channel).txn(request).await };
-            match self.members_for(&key.bytes()).call(send).await {
+            let members = self.members_for(&key.bytes());
+            match members.unary("/etcdserverpb.KV/Txn", &request, STORE_REQUEST_TIMEOUT).await {
                 Ok(response) => return Ok(response),
                 Err(status) if tries_left == 0 || !was_not_sent(&status) => {
                     return Err(status.into());
@@ -406,18 +403,13 @@ impl Client {
     /// Drops the history before `revision`.
     pub(crate) async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         let request = CompactionRequest { revision: revision.0, physical: false };
-        self.members
-            .call(|channel| async move { kv(channel).compact(timed(request)).await })
-            .await?;
-        Ok(())
+        self.ask::<CompactionResponse>("/etcdserverpb.KV/Compact", &request).await.map(drop)
     }
 
     /// A new lease.
     pub(crate) async fn grant_lease(&self, ttl_seconds: i64) -> Result<i64, StoreError> {
-        let request = timed(LeaseGrantRequest { ttl: ttl_seconds, id: 0 });
-        let send =
-            |channel: Channel| async move { LeaseClient::new(channel).lease_grant(request).await };
-        Ok(self.members.call(send).await?.id)
+        let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
+        Ok(self.ask::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &request).await?.id)
     }
 
     /// The store's version, such as `3.6.8`.
@@ -426,37 +418,36 @@ impl Client {
     }
 
     pub(super) async fn status(&self) -> Result<StatusResponse, StoreError> {
-        let send = |channel: Channel| async move {
-            MaintenanceClient::new(channel).status(timed(StatusRequest {})).await
-        };
-        Ok(self.members.call(send).await?)
+        self.ask("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
+    }
+
+    async fn ask<A: prost::Message + Default>(
+        &self,
+        path: &'static str,
+        question: &impl prost::Message,
+    ) -> Result<A, StoreError> {
+        Ok(self.members.unary(path, question, STORE_REQUEST_TIMEOUT).await?)
     }
 
     /// Whether every store answers a linearizable read.
     pub async fn check_health(&self) -> Result<(), StoreError> {
         for store in self.stores() {
             let request = RangeRequest { key: Bytes::from_static(b"/registry/health"), ..range() };
-            let mut request = tonic::Request::new(request);
-            request.set_timeout(Duration::from_secs(2));
-            store.range_once(request).await?;
+            store.range_once(request, Duration::from_secs(2)).await?;
         }
         Ok(())
     }
 
     async fn range_once(
         &self,
-        mut request: tonic::Request<RangeRequest>,
+        mut request: RangeRequest,
+        limit: Duration,
     ) -> Result<RangeResponse, Status> {
-        let members = self.members_for(&request.get_ref().key);
-        let asked = request.get_mut();
-        asked.key = self.outer(std::mem::take(&mut asked.key));
-        asked.range_end = self.outer(std::mem::take(&mut asked.range_end));
-        members.call(|channel| async move { kv(channel).range(request).await }).await
+        let members = self.members_for(&request.key);
+        request.key = self.outer(request.key);
+        request.range_end = self.outer(request.range_end);
+        members.unary("/etcdserverpb.KV/Range", &request, limit).await
     }
-}
-
-fn kv(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(STORE_RESPONSE_BYTES_MAX)
 }
 
 /// Whether the member is unavailable, or its connection broke during the request.
@@ -486,12 +477,6 @@ fn was_not_sent(status: &tonic::Status) -> bool {
 
 fn range() -> RangeRequest {
     RangeRequest::default()
-}
-
-fn timed<T>(message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(STORE_REQUEST_TIMEOUT);
-    request
 }
 
 fn revision_of(header: Option<&kijabi_proto::etcdserverpb::ResponseHeader>) -> Revision {

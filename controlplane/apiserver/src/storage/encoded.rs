@@ -6,7 +6,7 @@
 use std::io::Write as _;
 use std::ops::Range;
 
-use serde::Serialize;
+use kijabi_meta::codec::plain;
 use serde_json::Value;
 
 use super::Revision;
@@ -138,14 +138,11 @@ fn members(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
 /// Appends `"name":value,` and returns where it is.
 fn member(out: &mut Vec<u8>, name: &str, value: &Value) -> Range<usize> {
     let start = out.len();
-    append(out, name, b':');
-    append(out, value, b',');
+    plain::write_string(out, name);
+    out.push(b':');
+    plain::write(out, value);
+    out.push(b',');
     start..out.len()
-}
-
-fn append(out: &mut Vec<u8>, value: impl Serialize, separator: u8) {
-    serde_json::to_writer(&mut *out, &value).expect("a JSON value always has a JSON form");
-    out.push(separator);
 }
 
 fn version_member(out: &mut Vec<u8>, revision: Revision) -> Range<usize> {

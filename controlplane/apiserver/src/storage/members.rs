@@ -5,14 +5,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use kijabi_store_client::Dialer;
+use futures::TryFutureExt as _;
+use http::HeaderValue;
 pub use kijabi_store_client::TlsFiles as StoreTls;
-use tonic::transport::Channel;
+use kijabi_store_client::{Dialer, Link};
+use prost::Message;
 use tonic::{Code, Response, Status};
 
 use super::StoreError;
-use crate::limits::{STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT};
+use crate::limits::{STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX};
 
 /// A resource that is kept in a store of its own, parsed from `group/resource#url;url`.
 #[derive(Clone, Debug)]
@@ -24,7 +27,7 @@ pub struct StoreOverride {
 #[derive(Debug)]
 pub(super) struct Members {
     /// Never empty.
-    channels: Vec<Channel>,
+    links: Vec<Link>,
     /// Modulo the number of members, the one in use.
     failovers: AtomicUsize,
 }
@@ -51,25 +54,52 @@ impl Members {
         if endpoints.is_empty() {
             return Err(StoreError::Other("no store endpoint is given".into()));
         }
-        let channels = endpoints.iter().map(|url| {
+        let links = endpoints.iter().map(|url| {
             Dialer::new(url, tls, STORE_CONNECT_TIMEOUT, "kijabi-apiserver")
-                .map(Dialer::lazy)
+                .map(Dialer::link)
                 .map_err(|why| StoreError::Other(format!("store endpoint {url:?}: {why}")))
         });
-        let channels = channels.collect::<Result<_, _>>()?;
-        Ok(Arc::new(Self { channels, failovers: AtomicUsize::new(0) }))
+        let links = links.collect::<Result<_, _>>()?;
+        Ok(Arc::new(Self { links, failovers: AtomicUsize::new(0) }))
     }
 
     /// Sends one request, once, to the member in use.
-    pub(super) async fn call<T, F>(&self, send: impl FnOnce(Channel) -> F) -> Result<T, Status>
+    pub(super) async fn call<T, F>(&self, send: impl FnOnce(Link) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        let send = |link| Box::pin(send(link)).map_ok(Response::into_inner);
+        self.call_within(STORE_REQUEST_TIMEOUT, send).await
+    }
+
+    /// The same for a method with one question and one answer, without a generated client.
+    pub(super) async fn unary<A: Message + Default>(
+        &self,
+        path: &'static str,
+        question: &impl Message,
+        limit: Duration,
+    ) -> Result<A, Status> {
+        let timeout = HeaderValue::try_from(format!("{}m", limit.as_millis()));
+        let timeout = timeout.map_err(|error| Status::internal(error.to_string()))?;
+        let send = |link: Link| async move {
+            link.unary(path, question, timeout, STORE_RESPONSE_BYTES_MAX).await
+        };
+        Box::pin(self.call_within(limit, send)).await
+    }
+
+    /// `limit` covers the wait for a connection.
+    async fn call_within<T, F>(
+        &self,
+        limit: Duration,
+        send: impl FnOnce(Link) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
         let turn = self.failovers.load(Ordering::Relaxed);
-        let sent = Box::pin(send(self.channels[turn % self.channels.len()].clone()));
-        // A request's own timeout does not cover its wait for a connection.
-        let status = match tokio::time::timeout(STORE_REQUEST_TIMEOUT, sent).await {
-            Ok(Ok(response)) => return Ok(response.into_inner()),
+        let link = self.links[turn % self.links.len()].clone();
+        let status = match tokio::time::timeout(limit, send(link)).await {
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded("context deadline exceeded"),
         };

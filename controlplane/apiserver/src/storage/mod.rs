@@ -31,6 +31,7 @@ pub use key::{Key, KeyRange};
 pub use lease::LeasePool;
 pub use members::{StoreOverride, StoreTls};
 pub use pages::Pages;
+pub(crate) use record::parse;
 pub use record::{Record, decode, encode};
 pub use watch::{Feed, FeedItem, KeyEvent};
 

@@ -46,7 +46,7 @@ pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, Sto
     let mut object: Value = if value.starts_with(codec::protobuf::PREFIX) {
         codec::decode_stored(value).map(defaulted).map_err(|e| corrupt(e.to_string()))?
     } else {
-        serde_json::from_slice(value).map_err(|e| corrupt(e.to_string()))?
+        parse(value).map_err(|e| corrupt(e.to_string()))?
     };
     if object.get("apiVersion").is_some_and(|version| version == old_form::OLD_VERSION) {
         old_form::to_v1(&mut object);
@@ -56,6 +56,11 @@ pub fn decode(key: &[u8], value: &[u8], revision: Revision) -> Result<Value, Sto
     };
     metadata.insert("resourceVersion".into(), Value::String(revision.to_string()));
     Ok(object)
+}
+
+/// JSON that a server has written.
+pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Value> {
+    codec::plain::read(json).map_or_else(|| serde_json::from_slice(json), Ok)
 }
 
 /// kube-apiserver applies defaults when it reads. Without them an update would seem to change

@@ -13,10 +13,10 @@ use kijabi_proto::etcdserverpb::{
     watch_client::WatchClient, watch_request,
 };
 use kijabi_proto::mvccpb::{Event, event::EventType};
+use kijabi_store_client::Link;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 
 use super::client::sealed;
 use super::{Client, KeyRange, Record, Revision, StoreError};
@@ -88,8 +88,8 @@ impl Feed {
         if !linger.is_zero() {
             request.metadata_mut().insert(WATCH_LINGER_MS, (linger.as_millis() as u64).into());
         }
-        let send = |channel: Channel| async move {
-            let watches = WatchClient::new(channel);
+        let send = |link: Link| async move {
+            let watches = WatchClient::new(link);
             watches.max_decoding_message_size(STORE_RESPONSE_BYTES_MAX).watch(request).await
         };
         let responses = client.members.call(send).await?;
