@@ -11,6 +11,7 @@ mod frame;
 mod memory;
 mod queue;
 mod recover;
+mod sectors;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use error::WalError;
 use frame::{ENTRY_PREFIX_BYTES, Record};
 use memory::Found;
-use queue::{Inner, Shared};
+use queue::{Inner, Shared, Turn};
 use writer::{Job, Writer};
 
 use crate::vfs::Vfs;
@@ -131,8 +132,11 @@ impl Wal {
         let thread = std::thread::Builder::new()
             .name("raft-log".into())
             .spawn(move || {
-                while let Some(batch) = jobs.take_jobs() {
-                    writes.lock().turn(batch);
+                while let Some(turn) = jobs.take_turn() {
+                    match turn {
+                        Turn::Batch(batch) => writes.lock().turn(batch),
+                        Turn::Rest => writes.lock().rest(),
+                    }
                     jobs.end_turn();
                 }
             })
@@ -246,9 +250,15 @@ impl Wal {
         drop(forgotten);
     }
 
-    /// As [`Wal::read`], if all of them are in memory.
+    /// As [`Wal::read`], if all of them are in memory. A member that sends entries to nobody reads
+    /// them once, in order, to apply them; so most of those before `range` leave the memory.
     pub fn read_cached(&self, range: Range<u64>, bytes_max: usize) -> Option<Vec<LogEntry>> {
-        let found = self.0.shared.inner.lock().memory.read(range.start, range.end, bytes_max);
+        let mut inner = self.0.shared.inner.lock();
+        if !inner.replicates {
+            inner.memory.evict_before(range.start, limits::LOG_CACHE_APPLIED_BYTES);
+        }
+        let found = inner.memory.read(range.start, range.end, bytes_max);
+        drop(inner);
         let cached = |found| match found {
             Found::Cached(entry) => Some(entry),
             Found::OnDisk(..) => None,
