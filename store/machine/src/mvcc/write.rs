@@ -104,7 +104,7 @@ impl<'a> Write<'a> {
             Some(previous) => self.before_command(previous)?,
             None => None,
         };
-        self.events.push(Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv });
+        self.tell(Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv });
         Ok(previous)
     }
 
@@ -139,7 +139,7 @@ impl<'a> Write<'a> {
             Some(previous) => self.before_command(previous)?,
             None => None,
         };
-        self.events.push(Event { prev_kv, ..deletion(key, row.main) });
+        self.tell(Event { prev_kv, ..deletion(key, row.main) });
         Ok(())
     }
 
@@ -164,6 +164,14 @@ impl<'a> Write<'a> {
         }
         let row = self.mvcc.index.row_at(&previous.key, self.mvcc.revision);
         row.map(|row| self.mvcc.record(row)).transpose()
+    }
+
+    /// Most commands have one or two events, which are kept for watchers: no room for more.
+    fn tell(&mut self, event: Event) {
+        if self.events.len() < 2 {
+            self.events.reserve_exact(1);
+        }
+        self.events.push(event);
     }
 
     fn next_row(&self, tombstone: bool) -> Row {

@@ -1,14 +1,20 @@
-//! The form events have in responses, made once for all watches.
+//! The form events have in responses, made once for all watches unless they are large.
 //!
 //! Owns: encoding. Must not know: who watches. A newcomer's trap: a previous value is the last field
 //! of an event, so an event for a watch that wants it is the one for all others and a piece more.
 
+use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use kijabi_machine::RevisionEvents;
 use kijabi_proto::mvccpb::Event;
 use prost::Message as _;
+use prost::encoding::encode_varint;
+
+/// An event whose values have more bytes is encoded for each watch: that is mostly copying them,
+/// which has to be done anyway, and they are not held twice.
+const SHARED_VALUE_BYTES_MAX: usize = 512;
 
 /// The events of one revision, encoded when the first watch wants one of them.
 #[derive(Debug)]
@@ -17,7 +23,7 @@ pub(crate) struct Encoded {
     wire: OnceLock<Wire>,
 }
 
-/// All events of a revision behind each other.
+/// The events of a revision behind each other; the large ones take no room here.
 #[derive(Debug)]
 struct Wire {
     bytes: Vec<u8>,
@@ -45,7 +51,7 @@ impl Encoded {
         Part { revision: Arc::clone(self), number, with_previous }
     }
 
-    /// The bytes of an event.
+    /// The bytes of an event that is not large.
     fn bytes(&self, number: usize, with_previous: bool) -> &[u8] {
         let wire = self.wire.get_or_init(|| Wire::of(&self.events.events));
         let start = number.checked_sub(1).map_or(0, |before| wire.ends[before].1);
@@ -64,8 +70,12 @@ impl Deref for Encoded {
 
 impl Wire {
     fn of(events: &[Event]) -> Self {
-        let mut bytes = Vec::with_capacity(events.iter().map(Event::encoded_len).sum());
+        let shared = events.iter().filter(|event| !is_large(event));
+        let mut bytes = Vec::with_capacity(shared.map(Event::encoded_len).sum());
         let ends = events.iter().map(|event| {
+            if is_large(event) {
+                return (bytes.len(), bytes.len());
+            }
             let Event { r#type, kv, prev_kv } = event;
             let plain = Event { r#type: *r#type, kv: kv.clone(), prev_kv: None };
             plain.encode_raw(&mut bytes);
@@ -79,12 +89,40 @@ impl Wire {
     }
 }
 
+fn is_large(event: &Event) -> bool {
+    let values = event.kv.iter().chain(&event.prev_kv).map(|kv| kv.value.len());
+    values.sum::<usize>() > SHARED_VALUE_BYTES_MAX
+}
+
 // === impl Part ===
 
 impl Part {
-    /// The event, encoded.
-    pub(super) fn bytes(&self) -> &[u8] {
-        self.revision.bytes(self.number, self.with_previous)
+    /// Bytes of the event when it is encoded.
+    pub(super) fn encoded_len(&self) -> usize {
+        match self.large() {
+            Some(event) => event.encoded_len(),
+            None => self.revision.bytes(self.number, self.with_previous).len(),
+        }
+    }
+
+    /// Adds the event, encoded, behind its length.
+    pub(super) fn put(&self, wire: &mut Vec<u8>) {
+        if let Some(event) = self.large() {
+            encode_varint(event.encoded_len() as u64, wire);
+            return event.encode_raw(wire);
+        }
+        let bytes = self.revision.bytes(self.number, self.with_previous);
+        encode_varint(bytes.len() as u64, wire);
+        wire.extend_from_slice(bytes);
+    }
+
+    /// The event as this watch gets it, if it is a large one.
+    fn large(&self) -> Option<Cow<'_, Event>> {
+        let event = Some(&self.revision.events.events[self.number]).filter(|it| is_large(it))?;
+        if self.with_previous || event.prev_kv.is_none() {
+            return Some(Cow::Borrowed(event));
+        }
+        Some(Cow::Owned(Event { r#type: event.r#type, kv: event.kv.clone(), prev_kv: None }))
     }
 }
 
@@ -106,15 +144,22 @@ mod tests {
         let put = Event { r#type: 0, kv: Some(kv("a", 2)), prev_kv: Some(kv("a", 1)) };
         let new = Event { prev_kv: None, ..put.clone() };
         let delete = Event { r#type: EventType::Delete.into(), ..put.clone() };
-        let events = vec![put, new, delete];
+        let value = vec![7; SHARED_VALUE_BYTES_MAX].into();
+        let large = Event { kv: Some(KeyValue { value, ..kv("a", 2) }), ..put.clone() };
+        let events = vec![put, large, new, delete];
         let encoded = Arc::new(Encoded::new(Arc::new(RevisionEvents {
             revision: 2,
             events: events.clone(),
             previous_left_out: false,
         })));
         for (number, event) in events.iter().enumerate() {
-            let read =
-                |with_previous| Event::decode(encoded.part(number, with_previous).bytes()).unwrap();
+            let read = |with_previous| {
+                let (part, mut wire) = (encoded.part(number, with_previous), Vec::new());
+                part.put(&mut wire);
+                let read = Event::decode_length_delimited(&wire[..]).unwrap();
+                assert_eq!(part.encoded_len(), read.encoded_len());
+                read
+            };
             assert_eq!(read(true), *event);
             assert_eq!(read(false), Event { prev_kv: None, ..event.clone() });
         }

@@ -6,7 +6,7 @@
 
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 
 use super::encoded::Part;
 use crate::framing::{PREFIX_BYTES, prefix};
@@ -70,10 +70,8 @@ impl Message {
         wire.extend_from_slice(&prefix(u32::try_from(self.bytes).unwrap_or(u32::MAX)));
         self.head.encode_raw(wire);
         for event in &self.events {
-            let bytes = event.bytes();
             wire.push(EVENTS_TAG);
-            encode_varint(bytes.len() as u64, wire);
-            wire.extend_from_slice(bytes);
+            event.put(wire);
         }
     }
 }
@@ -111,7 +109,7 @@ pub(super) fn events(
 
 /// Bytes of an event as a field: its tag, its length and itself.
 fn field_bytes(event: &Part) -> usize {
-    let length = event.bytes().len();
+    let length = event.encoded_len();
     1 + encoded_len_varint(length as u64) + length
 }
 

@@ -264,7 +264,7 @@ impl Session {
                 }
                 let had = events.len();
                 watcher.take(revision, &mut events);
-                bytes += events[had..].iter().map(|event| event.bytes().len()).sum::<usize>();
+                bytes += events[had..].iter().map(Part::encoded_len).sum::<usize>();
                 // A revision is never split here (WATCH-2), a batch of many may be.
                 if bytes >= WATCH_CATCH_UP_BYTES_MAX && at + 1 < revisions.len() {
                     send(revision.revision, std::mem::take(&mut events));
