@@ -104,7 +104,13 @@ impl Listener {
     ) {
         let (role, protocols) = (Role::Guest(handler), Protocols::Both);
         let service = Service { role, protocols, max_concurrent_streams, keep_alive };
-        serve::run(self.0, service, shutdown).await;
+        self.run(service, shutdown).await;
+    }
+
+    /// In a box: a future is compiled in the crate that polls it, and this one is the whole server.
+    #[inline(never)]
+    fn run(self, service: Service, shutdown: Shutdown) -> BoxFuture<'static, ()> {
+        Box::pin(serve::run(self.0, service, shutdown))
     }
 }
 

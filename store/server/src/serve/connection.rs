@@ -14,7 +14,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kijabi_base::gather::{Gather, Streams};
 use kijabi_base::tasks::Shutdown;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::authority::Lenient;
 use super::calm::Calm;
@@ -23,6 +22,7 @@ use super::stream_body::StreamBody;
 use super::tls::{self, Handshakes, PeerIdentity, ServerTls};
 use super::{Arrival, Service};
 use crate::crew::{Crew, Spawner};
+use crate::front::Stream;
 use crate::limits::{
     H2_HEADER_BYTES_MAX, H2_PENDING_RESETS_MAX, H2_RESETS_BY_ERROR_MAX, H2_SEND_BUFFER_BYTES,
     H2_STREAMS_MAX,
@@ -54,30 +54,30 @@ pub(super) async fn serve(
     service: Arc<Service>,
     shutdown: Shutdown,
 ) {
-    // Connections with and without TLS, and a handshake, differ much in size, hence the boxes: the
-    // task has room for the largest of what it holds itself, for as long as it lives.
+    // A connection and a handshake differ much in size, hence the boxes: the task has room for the
+    // largest of what it holds itself, for as long as it lives.
     let Some(tls) = tls else {
         let arrival = Arrival { secure: false };
-        return Box::pin(speak(stream, arrival, None, service, shutdown)).await;
+        return Box::pin(speak(Box::new(stream), arrival, None, service, shutdown)).await;
     };
     let shaken = tokio::select! {
         () = shutdown.wait() => return,
         shaken = Box::pin(tls::accept(tls, stream, remote, handshakes)) => shaken,
     };
     if let Some((stream, identity)) = shaken {
-        Box::pin(speak(stream, Arrival { secure: true }, identity, service, shutdown)).await;
+        let arrival = Arrival { secure: true };
+        Box::pin(speak(Box::new(stream), arrival, identity, service, shutdown)).await;
     }
 }
 
-async fn speak<S>(
-    stream: S,
+/// The stream's type is erased so that HTTP is compiled once, with or without TLS.
+async fn speak(
+    stream: Box<dyn Stream>,
     arrival: Arrival,
     identity: Option<PeerIdentity>,
     service: Arc<Service>,
     shutdown: Shutdown,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) {
     let (crew, spawner) = Crew::new();
     let (builder, streams) = (builder(&service, spawner), Streams::default());
     let stream = Calm::new(Gather::new(stream, streams.clone()));
