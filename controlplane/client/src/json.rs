@@ -26,9 +26,9 @@ pub fn items(array: &str) -> Result<Vec<&str>> {
 }
 
 /// Decodes a tree by way of its text. `serde_json::from_value` would add a second decoder of `K` to the
-/// program, which for a pod is a third of a megabyte.
+/// program, which for a pod is a quarter of a megabyte.
 pub fn decode<K: DeserializeOwned>(value: &Value) -> Result<K> {
-    serde_json::from_str(&value.to_string()).map_err(|error| {
+    kijabi_codec::decode(&value.to_string()).map_err(|error| {
         // The position is in a text that nobody has seen.
         let position = format!(" at line {} column {}", error.line(), error.column());
         Error::custom(error.to_string().trim_end_matches(&position))

@@ -36,6 +36,7 @@ pub struct Spec {
     pub subdomain: Option<String>,
     pub priority_class_name: Option<String>,
     pub active_deadline_seconds: Option<i64>,
+    #[serde(default, deserialize_with = "kijabi_codec::member")]
     pub affinity: Option<Box<Affinity>>,
     pub overhead: Option<BTreeMap<String, Quantity>>,
     pub resources: Option<Box<ResourceRequirements>>,
@@ -69,6 +70,7 @@ pub struct Volume {
     #[serde(default)]
     pub name: String,
     pub persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
+    #[serde(default, deserialize_with = "kijabi_codec::member")]
     pub ephemeral: Option<Box<EphemeralVolumeSource>>,
 }
 
@@ -112,6 +114,9 @@ impl PodView {
         shrink(&mut pod.metadata.owner_references);
         if let Some(spec) = &mut pod.spec {
             spec.containers.shrink_to_fit();
+            shrink(&mut spec.init_containers);
+            shrink(&mut spec.tolerations);
+            spec.containers.iter_mut().for_each(|container| shrink(&mut container.ports));
         }
         if let Some(status) = &mut pod.status {
             shrink(&mut status.conditions);

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// A pod from its JSON. This crate is optimised for speed, and the roles for size.
+/// A pod from its JSON.
 pub fn decode(text: &str) -> serde_json::Result<Pod> {
-    serde_json::from_str(text)
+    kijabi_codec::decode(text)
 }
 
 /// The pod's phase; empty if none is reported yet.

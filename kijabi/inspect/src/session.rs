@@ -113,7 +113,10 @@ impl Session {
 
     pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let body = self.bytes(path, JSON).await?;
-        serde_json::from_slice(&body).with_context(|| format!("cannot read the answer to {path}"))
+        let unreadable = || format!("cannot read the answer to {path}");
+        // From text: that decoder of a kind is in the program already.
+        let text = std::str::from_utf8(&body).with_context(unreadable)?;
+        serde_json::from_str(text).with_context(unreadable)
     }
 
     pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {

@@ -228,10 +228,15 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         for subscriber in self.subscribers.read().iter() {
             // One object must not end the watch of all the others.
             if panics::catch("cache-subscriber", || subscriber(change)).is_err() {
-                tracing::error!(object = %Key::of(change.latest().as_ref()), "change skipped");
+                log_skipped(&Key::of(change.latest().as_ref()));
             }
         }
     }
+}
+
+/// Apart from the generic code, which is compiled for each kind.
+fn log_skipped(object: &Key) {
+    tracing::error!(%object, "change skipped");
 }
 
 fn shared<K: Resource>(mut object: K) -> Arc<K> {
@@ -258,7 +263,7 @@ pub fn spawn_watch<K>(
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static,
 {
-    let decode = |text: &str| serde_json::from_str(text).map(compact);
+    let decode = |text: &str| kijabi_codec::decode(text).map(compact);
     spawn_watch_with(name, api, config, cache, shutdown, decode)
 }
 
@@ -318,7 +323,7 @@ async fn fill<K: Resource + Send + Sync + 'static>(
 /// lists of a clone have no spare room.
 pub fn compact<K: Resource + Clone>(mut object: K) -> K {
     object.meta_mut().managed_fields = None;
-    object.clone()
+    kijabi_codec::copy(&object)
 }
 
 #[cfg(test)]

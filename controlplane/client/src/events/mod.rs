@@ -6,7 +6,6 @@
 mod correlate;
 
 use std::borrow::Cow;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,11 +17,10 @@ use k8s_openapi::api::events::v1::{Event as SeriesEvent, EventSeries};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
-use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::core::Request;
 use kube::{Client, Resource};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
@@ -112,7 +110,7 @@ impl Sink for Client {
         name: &'a str,
         change: &'a Value,
     ) -> BoxFuture<'a, Result<bool, String>> {
-        Box::pin(merge(Api::<CoreEvent>::namespaced(self.clone(), namespace), name, change))
+        Box::pin(merge(self, CoreEvent::url_path(&(), Some(namespace)), name, change))
     }
 }
 
@@ -309,13 +307,15 @@ impl Sender {
         instance: &str,
         action: &Action,
     ) -> Result<(), String> {
-        let api: Api<SeriesEvent> = Api::namespaced(client.clone(), namespace_of(&action.note));
         let series = (action.count > 1).then(|| EventSeries {
             count: action.count,
             last_observed_time: crate::time::now_micro(),
         });
-        if series.is_some() && merge(api, &action.name, &json!({ "series": series })).await? {
-            return Ok(());
+        if series.is_some() {
+            let path = SeriesEvent::url_path(&(), Some(namespace_of(&action.note)));
+            if merge(client, path, &action.name, &json!({ "series": series })).await? {
+                return Ok(());
+            }
         }
         let event = SeriesEvent {
             metadata: metadata_of(action),
@@ -349,11 +349,10 @@ where
     sent.await.map(drop).map_err(|error| error.to_string())
 }
 
-async fn merge<K>(api: Api<K>, name: &str, change: &Value) -> Result<bool, String>
-where
-    K: Clone + DeserializeOwned + Debug,
-{
-    match api.patch(name, &PatchParams::default(), &Patch::Merge(change)).await {
+async fn merge(client: &Client, path: String, name: &str, change: &Value) -> Result<bool, String> {
+    let request = Request::new(path).patch(name, &PatchParams::default(), &Patch::Merge(change));
+    let request = request.map_err(|error| kube::Error::BuildRequest(error).to_string())?;
+    match client.request_text(request).await {
         Ok(_) => Ok(true),
         Err(error) if code_of(&error) == 404 => Ok(false),
         Err(error) => Err(error.to_string()),

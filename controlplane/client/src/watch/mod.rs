@@ -40,7 +40,7 @@ pub fn events<K>(
 where
     K: Resource + Clone + DeserializeOwned + fmt::Debug + Send + 'static,
 {
-    events_with(name, api, config, |text| serde_json::from_str(text))
+    events_with(name, api, config, kijabi_codec::decode)
 }
 
 /// The same with the caller's own decoder.
@@ -76,7 +76,7 @@ pub fn object<K: Resource + DeserializeOwned + Send + 'static>(
     let path = api.resource_url().to_owned();
     let events = Collection { path, config, is_metadata_only: false }.follow(api.into_client());
     let decode = |text: Text| {
-        let object = serde_json::from_str(&text).map_err(kube::Error::SerdeError);
+        let object = kijabi_codec::decode(&text).map_err(kube::Error::SerdeError);
         object.map(Some).map_err(Error::WatchFailed)
     };
     let mut is_listed = false;

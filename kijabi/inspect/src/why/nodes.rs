@@ -35,7 +35,7 @@ async fn by_key<K: kube::Resource<DynamicType = ()> + DeserializeOwned>(
 
 /// One line for the nodes that refuse for the same reason.
 pub(super) async fn refusals(session: &Session, pod: &Value) -> anyhow::Result<Vec<String>> {
-    let mut pod = Pod::deserialize(pod)?;
+    let mut pod: Pod = kijabi_client::json::decode(pod)?;
     // Devices are not loaded; the scheduler's message speaks of them.
     pod.spec.get_or_insert_default().resource_claims = None;
     let pod = PodInfo::compile(&pod);
