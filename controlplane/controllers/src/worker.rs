@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 pub(crate) use kijabi_client::errors::{code_of, ignore_not_found};
 pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
@@ -44,6 +45,28 @@ pub(crate) trait Reconcile: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Option<Duration>, Error>> + Send;
 }
 
+/// A [`Reconcile`] whose passes are boxed: the workers' code is compiled once for each type of key, and
+/// an idle worker holds no room for a pass.
+trait Controller: Send + Sync {
+    type Key;
+
+    fn name(&self) -> &'static str;
+
+    fn pass<'a>(&'a self, key: &'a Self::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>>;
+}
+
+impl<R: Reconcile> Controller for R {
+    type Key = R::Key;
+
+    fn name(&self) -> &'static str {
+        R::NAME
+    }
+
+    fn pass<'a>(&'a self, key: &'a R::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>> {
+        Box::pin(self.reconcile(key))
+    }
+}
+
 /// Failures of a key in a row that are worth a line in the log: more than a second of them.
 const FAILURES_TO_TELL: u32 = 8;
 /// Many keys may fail for one reason: one line in this time is enough for a controller.
@@ -58,13 +81,24 @@ pub(crate) fn spawn<R: Reconcile>(
     queue: Arc<WorkQueue<R::Key>>,
     count: usize,
 ) {
-    queue.measure(R::NAME);
+    spawn_workers(context, caches, controller, queue, count);
+}
+
+fn spawn_workers<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
+    context: &Context,
+    caches: Inputs<'_>,
+    controller: Arc<dyn Controller<Key = K>>,
+    queue: Arc<WorkQueue<K>>,
+    count: usize,
+) {
+    let name = controller.name();
+    queue.measure(name);
     let listed = caches.into_listed();
     let complaints = Arc::new(Complaints::default());
     for _ in 0..count {
         let mut listed = listed.clone();
         let work = work(controller.clone(), queue.clone(), complaints.clone());
-        let worker = tasks::spawn_until(R::NAME, context.term.clone(), async move {
+        let worker = tasks::spawn_until(name, context.term.clone(), async move {
             for one in &mut listed {
                 if one.wait_for(|listed| *listed).await.is_err() {
                     return;
@@ -76,27 +110,28 @@ pub(crate) fn spawn<R: Reconcile>(
     }
 }
 
-async fn work<R: Reconcile>(
-    controller: Arc<R>,
-    queue: Arc<WorkQueue<R::Key>>,
+async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
+    controller: Arc<dyn Controller<Key = K>>,
+    queue: Arc<WorkQueue<K>>,
     complaints: Arc<Complaints>,
 ) {
+    let name = controller.name();
     loop {
         let key = queue.next().await;
         let began = clock::now();
-        let pass = panics::catch_async(R::NAME, async { controller.reconcile(&key).await });
+        let pass = panics::catch_async(name, async { controller.pass(&key).await });
         let (outcome, busy) = longest_poll(pass).await;
         let outcome = outcome.unwrap_or_else(|panic| {
-            tracing::error!(controller = R::NAME, %key, "reconcile panicked");
+            tracing::error!(controller = name, %key, "reconcile panicked");
             Err(Error::NotYet(panic.to_string()))
         });
-        metrics::worked(R::NAME, began.elapsed());
+        metrics::worked(name, began.elapsed());
         release(&queue, &key, busy);
         match outcome {
             Ok(again) => {
                 let failures = queue.forget(&key);
                 if failures >= FAILURES_TO_TELL {
-                    tracing::info!(controller = R::NAME, %key, failures, "reconcile succeeded again");
+                    tracing::info!(controller = name, %key, failures, "reconcile succeeded again");
                 }
                 if let Some(wait) = again {
                     queue.add_after(key, wait);
@@ -107,13 +142,13 @@ async fn work<R: Reconcile>(
                 queue.forget(&key);
             }
             Err(error) => {
-                metrics::retried(R::NAME);
+                metrics::retried(name);
                 let failures = queue.retry(key.clone());
                 match complaints.next(failures, clock::now()) {
                     Some(others) => tracing::warn!(
-                        controller = R::NAME, %key, %error, failures, others, "reconcile failed, retrying"
+                        controller = name, %key, %error, failures, others, "reconcile failed, retrying"
                     ),
-                    None => tracing::debug!(controller = R::NAME, %key, %error, "trying again"),
+                    None => tracing::debug!(controller = name, %key, %error, "trying again"),
                 }
             }
         }

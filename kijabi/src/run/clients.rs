@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use kijabi_apiserver::ApiServer;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::{OnError, supervise};
@@ -62,10 +64,18 @@ impl Roles {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error> + 'static,
     {
+        let start = move |term| role(options.clone(), term).map_err(Into::into).boxed();
+        self.start_boxed(name, Box::new(start));
+    }
+
+    /// Supervision is compiled once, and not for each role.
+    fn start_boxed(
+        &mut self,
+        name: &'static str,
+        start: Box<dyn FnMut(Shutdown) -> BoxFuture<'static, anyhow::Result<()>> + Send>,
+    ) {
         let (on_error, stop) = (self.on_error, self.stop.clone());
         self.running.spawn(async move {
-            let start =
-                move |term| futures::TryFutureExt::map_err(role(options.clone(), term), Into::into);
             let ended: anyhow::Result<()> = supervise(name, on_error, &stop, start).await;
             ended.with_context(|| format!("{name} stopped"))
         });

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
 use http::header::{ACCEPT, HeaderValue};
 use kijabi_common::config_text;
 use kijabi_common::metrics::Component;
@@ -33,11 +34,21 @@ where
     F: FnOnce(Shutdown) -> R,
     R: Future<Output = anyhow::Result<()>>,
 {
+    run_boxed(Box::new(|shutdown| Box::pin(role(shutdown))))
+}
+
+/// Boxed, so that the runtime's code is compiled once and not for each command.
+type Role<'a> = Box<dyn FnOnce(Shutdown) -> LocalBoxFuture<'a, anyhow::Result<()>> + 'a>;
+
+fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
     // Every role's TLS uses the same provider; an earlier call has already installed it.
     let _ = kijabi_net::tls::provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .on_thread_park(kijabi_allocator::give_back)
+        // Only workers park: the many threads for blocking calls keep nothing.
+        .on_thread_unpark(kijabi_allocator::keep_recent)
+        .on_thread_stop(kijabi_allocator::stop_keeping)
         .build()
         .context("cannot start the async runtime")?;
     let result = runtime.block_on(async {

@@ -8,6 +8,7 @@ use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::{FAILURES, OnError, Unit, keep, report};
@@ -20,6 +21,9 @@ pub struct Owner {
     role: &'static str,
     number: u64,
 }
+
+/// Makes one run of a task. Boxed, so that supervision is compiled once and not for each task.
+type Start = Box<dyn FnMut(Shutdown) -> BoxFuture<'static, ()> + Send>;
 
 /// A task that has ended for good is not a failure any more.
 struct Registered(Unit);
@@ -48,12 +52,7 @@ impl Owner {
         failures.iter().find(|(unit, _)| is_own(unit)).map_or(Ok(()), |(_, why)| Err(why.clone()))
     }
 
-    async fn run<F: Future<Output = ()>>(
-        self,
-        task: &'static str,
-        shutdown: &Shutdown,
-        mut start: impl FnMut(Shutdown) -> F,
-    ) {
+    async fn run(self, task: &'static str, shutdown: &Shutdown, mut start: Start) {
         let unit = Unit { role: self.role, task, numbers: Some((self.number, next_number())) };
         let _registered = Registered(unit);
         let start = move |stop: Shutdown| start(stop).map(Ok::<(), Infallible>);
@@ -66,9 +65,12 @@ impl Owner {
         self,
         task: &'static str,
         shutdown: &Shutdown,
-        start: impl FnMut(Shutdown) -> F + Send + 'static,
+        mut start: impl FnMut(Shutdown) -> F + Send + 'static,
     ) -> JoinHandle<()> {
-        let shutdown = shutdown.clone();
+        self.spawn_boxed(task, shutdown.clone(), Box::new(move |stop| Box::pin(start(stop))))
+    }
+
+    fn spawn_boxed(self, task: &'static str, shutdown: Shutdown, start: Start) -> JoinHandle<()> {
         tasks::detach(task, async move { self.run(task, &shutdown, start).await })
     }
 
