@@ -110,7 +110,11 @@ pub(crate) fn selector_index(service: &Service) -> Vec<String> {
 /// other Services cost nothing even if they share a label.
 fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Service>> {
     let mut found = Vec::new();
-    let mut prefixes = vec![format!("{} ", Key::of(pod).namespace)];
+    let root = format!("{} ", pod.metadata.namespace.as_deref().unwrap_or_default());
+    if !services.has_index_prefix("selector", &root) {
+        return found;
+    }
+    let mut prefixes = vec![root];
     for (key, value) in pod.metadata.labels.iter().flatten() {
         let longer: Vec<_> = prefixes.iter().map(|it| format!("{it}{key}={value} ")).collect();
         for path in longer.into_iter().filter(|it| services.has_index_prefix("selector", it)) {
@@ -129,8 +133,7 @@ pub(crate) fn wake_on_pods(
 ) {
     let (services, queue) = (services.clone(), queue.clone());
     pods.subscribe(move |change: &ObjectChange<PodView>| {
-        let shown = |pod: &Option<Arc<PodView>>| pod.as_ref().map(|pod| shown(pod));
-        if shown(&change.old) == shown(&change.new) {
+        if change.old.as_deref().map(shown) == change.new.as_deref().map(shown) {
             return;
         }
         for pod in [&change.old, &change.new].into_iter().flatten() {
@@ -142,16 +145,16 @@ pub(crate) fn wake_on_pods(
 }
 
 /// All of a pod that endpoints show; a change of anything else wakes nobody.
-type Shown = (Option<String>, bool, bool, bool, String, Option<BTreeMap<String, String>>);
+type Shown<'a> = (Option<&'a str>, bool, bool, bool, &'a str, Option<&'a BTreeMap<String, String>>);
 
-fn shown(pod: &PodView) -> Shown {
+fn shown(pod: &PodView) -> Shown<'_> {
     (
-        pod.status.as_ref().and_then(|status| status.pod_ip.clone()),
+        pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()),
         is_over(pod),
         is_ready(pod),
         pod.metadata.deletion_timestamp.is_some(),
-        node_of(pod).to_owned(),
-        pod.metadata.labels.clone(),
+        node_of(pod),
+        pod.metadata.labels.as_ref(),
     )
 }
 

@@ -95,6 +95,25 @@ impl Graph {
         !self.is_complete || self.dependents(uid).any(|node| node.owners.iter().any(blocks))
     }
 
+    /// What [`Self::upsert`] would answer, if it would change nothing: most changes of an object are
+    /// of its status.
+    pub(crate) fn if_unchanged(
+        &self,
+        api_version: &str,
+        kind: &str,
+        meta: &ObjectMeta,
+    ) -> Option<Vec<Work>> {
+        let node = self.nodes.get(meta.uid.as_ref()?)?;
+        let known = &node.identity;
+        let is_same = (known.api_version == api_version && known.kind == kind)
+            && (known.namespace == meta.namespace && Some(&known.name) == meta.name.as_ref())
+            && node.owners == meta.owner_references.as_deref().unwrap_or_default()
+            && node.deleting == meta.deletion_timestamp.is_some()
+            && node.foreground == has_finalizer(meta, FOREGROUND)
+            && node.orphan == has_finalizer(meta, ORPHAN);
+        is_same.then(|| self.work_for(node).collect())
+    }
+
     /// An object came or changed.
     pub(crate) fn upsert(&mut self, identity: Identity, meta: &ObjectMeta) -> Vec<Work> {
         let uid = identity.uid.clone();
@@ -212,7 +231,8 @@ mod tests {
             .iter()
             .map(|owner| json!({"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner}))
             .collect();
-        let mut meta = json!({ "ownerReferences": owners });
+        let mut meta =
+            json!({"namespace": "default", "name": uid, "uid": uid, "ownerReferences": owners});
         for (key, part) in extra.as_object().unwrap() {
             meta[key] = part.clone();
         }
@@ -223,7 +243,11 @@ mod tests {
             name: uid.into(),
             uid: uid.into(),
         };
-        told(&graph.upsert(identity, &serde_json::from_value(meta).unwrap()))
+        let meta = serde_json::from_value(meta).unwrap();
+        let (short_cut, before) = (graph.if_unchanged("v1", "K", &meta), format!("{graph:?}"));
+        let work = graph.upsert(identity, &meta);
+        assert_eq!(short_cut, (format!("{graph:?}") == before).then(|| work.clone()));
+        told(&work)
     }
 
     fn told(work: &[Work]) -> String {
@@ -243,6 +267,7 @@ mod tests {
         assert_eq!(put(&mut graph, "deploy", &[], json!({})), "");
         assert_eq!(told(&graph.complete()), "look at stray");
         assert_eq!(put(&mut graph, "late", &["gone"], json!({})), "look at late");
+        assert_eq!(put(&mut graph, "late", &["gone"], json!({})), "look at late", "unchanged");
         assert_eq!(told(&graph.remove("deploy")), "look at set");
         assert_eq!(told(&graph.remove("set")), "look at pod");
         assert_eq!(told(&graph.remove("pod")), "");

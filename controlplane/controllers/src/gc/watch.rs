@@ -176,6 +176,11 @@ impl Shared {
 
     fn upsert(&self, resource: &ApiResource, meta: &ObjectMeta) -> Option<String> {
         let uid = meta.uid.clone()?;
+        let unchanged = self.graph.lock().if_unchanged(&resource.api_version, &resource.kind, meta);
+        if let Some(work) = unchanged {
+            self.add(work);
+            return Some(uid);
+        }
         let identity = Identity {
             api_version: resource.api_version.clone(),
             kind: resource.kind.clone(),
