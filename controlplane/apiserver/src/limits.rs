@@ -26,6 +26,12 @@ pub const WATCH_REQUEST_QUEUE_MAX: usize = 16;
 pub const CACHE_WINDOW_EVENTS_MAX: usize = 8_192;
 /// Bytes of objects that those events may hold beside the current ones.
 pub const CACHE_WINDOW_BYTES_MAX: usize = 32 << 20;
+/// Bytes of them that stay as they are; older states are compressed.
+pub const CACHE_UNPACKED_BYTES_MAX: usize = 2 << 20;
+
+/// States that are compressed with the same object as their dictionary.
+pub const CACHE_DICTIONARY_USES: usize = 64;
+
 /// The youngest of those events, whose written frames are kept for further watchers.
 pub const CACHE_FRAMED_EVENTS_MAX: usize = 256;
 /// Bytes that the objects of the events with kept frames may have.

@@ -17,7 +17,7 @@ fn around(base: &[u8], offset: usize) -> &[u8] {
 }
 
 /// What makes `state` of `base`.
-pub(crate) fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
+pub fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
     let mut delta = Vec::new();
     encode_varint(state.len() as u64, &mut delta);
     for (number, piece) in state.chunks(PIECE_BYTES).enumerate() {
@@ -29,7 +29,7 @@ pub(crate) fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
 }
 
 /// The state that `delta` was made for.
-pub(crate) fn apply(base: &[u8], mut delta: &[u8]) -> Result<Vec<u8>, Error> {
+pub fn apply(base: &[u8], mut delta: &[u8]) -> Result<Vec<u8>, Error> {
     let damaged = || Error::Damaged("a difference does not fit".into());
     let length = decode_varint(&mut delta)? as usize;
     if length > VALUE_BYTES_MAX {

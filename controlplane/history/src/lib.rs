@@ -7,7 +7,7 @@
 mod append;
 mod changes;
 mod database;
-mod delta;
+pub mod delta;
 mod dump;
 mod expire;
 mod keys;

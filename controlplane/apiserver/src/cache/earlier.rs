@@ -5,6 +5,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use super::packed::Version;
 use super::state::State;
 use super::{Entry, Selection, WatchCache};
 use crate::storage::Revision;
@@ -40,23 +41,23 @@ fn page(
 ) -> Option<EarlierPage> {
     let objects = state.rewindable_to(at)?;
     // The first change after `at` knows what was there.
-    let mut were: BTreeMap<&str, Option<&Arc<Entry>>> = BTreeMap::new();
+    let mut were: BTreeMap<&str, Option<Version>> = BTreeMap::new();
     let from = super::place(&selection.namespace, start);
     // `0` is the character after the slash.
     let to = format!("{}0", selection.namespace);
     let to = if selection.namespace.is_empty() { Unbounded } else { Excluded(to.as_str()) };
     let places: (Bound<&str>, _) = (Included(&from), to);
-    for event in state.after(at) {
-        let place = &*event.now.as_ref().or(event.before.as_ref())?.place;
+    for (place, before) in state.window().undone(at) {
         if RangeBounds::<str>::contains(&places, place) {
-            were.entry(place).or_insert(event.before.as_ref());
+            were.entry(place).or_insert(before);
         }
     }
     let is_selected = |entry: &&Arc<Entry>| selection.matches(entry);
     let now = objects.range::<str, _>(places).map(|(_, entry)| entry);
     let unchanged = now.filter(|entry| entry.revision <= at).filter(is_selected).take(limit);
-    let changed = were.values().copied().flatten().filter(is_selected).take(limit);
-    let mut entries: Vec<Arc<Entry>> = unchanged.chain(changed).cloned().collect();
+    let changed = were.values().flatten().filter(|was| selection.matches(was.outline()));
+    let changed = changed.take(limit).map(Version::entry);
+    let mut entries: Vec<Arc<Entry>> = unchanged.cloned().chain(changed).collect();
     entries.sort_unstable_by(|one, other| one.place.cmp(&other.place));
     entries.truncate(limit);
     let behind = entries.last().filter(|_| entries.len() == limit).map_or(0, |last| {

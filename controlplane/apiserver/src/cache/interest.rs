@@ -144,7 +144,7 @@ impl Interest {
             self.tell_all(Revision(before.0 + 1), asleep);
             return;
         }
-        for event in state.after(before) {
+        for event in state.window().young_after(before) {
             for object in [&event.before, &event.now].into_iter().flatten() {
                 self.tell_of(object, event.revision, asleep);
             }

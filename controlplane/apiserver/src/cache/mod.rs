@@ -12,12 +12,14 @@ mod feed;
 mod frames;
 mod interest;
 mod node_index;
+mod packed;
 mod pending;
 mod selection;
 mod state;
 #[cfg(test)]
 mod tests;
 mod watcher;
+mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};

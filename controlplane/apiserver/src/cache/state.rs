@@ -1,21 +1,20 @@
 //! What a cache holds: the objects now, and the window of changes that led here.
 //!
-//! Owns: the two together, changed in one step (CACHE-1), and the bound of the window. Must not
-//! know: the store or tasks; it is a plain value behind a lock. `floor` is the newest revision whose
-//! change can no longer be told, so a watch from `floor` on is whole. An object that is there but
-//! cannot be read is neither left out nor gone: reads that would show it fail, and no watch goes
-//! past the change that made it so.
+//! Owns: the two together, changed in one step (CACHE-1). Must not know: the store or tasks; it is a
+//! plain value behind a lock. `floor` is the newest revision whose change can no longer be told, so a
+//! watch from `floor` on is whole. An object that is there but cannot be read is neither left out nor
+//! gone: reads that would show it fail, and no watch goes past the change that made it so.
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use kijabi_common::clock::{self, Instant};
 
-use super::frames::{Framed, Frames};
+use super::frames::Frames;
 use super::node_index::NodeIndex;
+use super::window::Window;
 use super::{Entry, Selection, Snapshot};
-use crate::limits::{CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_BYTES_MAX, CACHE_WINDOW_EVENTS_MAX};
 use crate::storage::{Revision, StoreError};
 
 /// One change of one object.
@@ -30,7 +29,7 @@ pub struct Event {
     /// What was written of it for watchers.
     pub(super) frames: Frames,
     gone: OnceLock<Arc<Entry>>,
-    at: Instant,
+    pub(super) at: Instant,
 }
 
 /// What a watcher is told of a change.
@@ -56,7 +55,11 @@ impl EventKind {
 }
 
 impl Event {
-    fn new(revision: Revision, now: Option<Arc<Entry>>, before: Option<Arc<Entry>>) -> Self {
+    pub(super) fn new(
+        revision: Revision,
+        now: Option<Arc<Entry>>,
+        before: Option<Arc<Entry>>,
+    ) -> Self {
         let (frames, gone) = (Frames::default(), OnceLock::new());
         Self { revision, now, before, frames, gone, at: clock::now() }
     }
@@ -84,7 +87,7 @@ impl Event {
     }
 
     /// What it holds beside the objects that there are.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let before = self.before.as_ref().map_or(0, |entry| entry.encoded.bytes().len());
         // A removal shows the object once more, under its own version.
         if self.now.is_none() { before * 2 } else { before }
@@ -116,9 +119,7 @@ pub(super) struct State {
     unreadable: BTreeMap<Box<str>, StoreError>,
     /// When such an object was last replaced or removed.
     readable_since: Revision,
-    window: VecDeque<Arc<Event>>,
-    window_bytes: usize,
-    framed: Framed,
+    window: Window,
     floor: Revision,
     revision: Revision,
     /// Grows each time the cache is filled anew; 0 before the first time.
@@ -144,6 +145,7 @@ impl State {
 
     /// Takes changes in, and that all changes up to `revision` have been.
     pub(super) fn apply(&mut self, arrivals: Vec<Arrival>, revision: Revision) {
+        self.window.pack();
         for Arrival { revision, place, now } in arrivals {
             if self.unreadable.remove(&place).is_some() {
                 self.readable_since = revision;
@@ -162,40 +164,17 @@ impl State {
                 None => self.objects.remove(&place),
             };
             self.by_node.update(before.as_deref(), now.as_deref());
-            let event = Arc::new(Event::new(revision, now, before));
-            self.window_bytes += event.bytes();
-            self.framed.push(&event);
-            self.window.push_back(event);
+            self.window.push(Event::new(revision, now, before));
         }
         self.revision = self.revision.max(revision);
-        self.shrink(clock::now());
+        // Progress notes come also when nothing changes, so what a burst leaves behind goes in time.
+        self.floor = self.window.shrink(clock::now()).unwrap_or(self.floor);
     }
 
     /// A change that cannot be told: watches from before it end.
     fn cut_off(&mut self, at: Revision) {
-        self.window.clear();
-        self.window_bytes = 0;
-        self.framed = Framed::default();
+        self.window = Window::default();
         self.floor = at;
-    }
-
-    /// Drops what is too much or too old. Progress notes come also when nothing changes, so what
-    /// a burst leaves behind goes even if no other follows.
-    fn shrink(&mut self, now: Instant) {
-        while let Some(oldest) = self.window.front() {
-            let too_many = self.window.len() > CACHE_WINDOW_EVENTS_MAX
-                || (self.window_bytes > CACHE_WINDOW_BYTES_MAX && self.window.len() > 1);
-            if !too_many && now.duration_since(oldest.at) <= CACHE_WINDOW_AGE_MAX {
-                break;
-            }
-            self.window_bytes -= oldest.bytes();
-            self.floor = oldest.revision;
-            self.framed.forget(oldest);
-            self.window.pop_front();
-        }
-        if self.window.is_empty() {
-            self.window.shrink_to(0);
-        }
     }
 
     /// What was there is forgotten for what was listed.
@@ -212,10 +191,9 @@ impl State {
         self.floor
     }
 
-    /// The changes after `cursor` that can still be told.
-    pub(super) fn after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
-        let start = self.window.partition_point(|event| event.revision <= cursor);
-        self.window.range(start..)
+    /// The changes that can still be told.
+    pub(super) fn window(&self) -> &Window {
+        &self.window
     }
 
     /// All objects, if the window tells how each of them differs from what was there `at` a revision.
@@ -279,26 +257,19 @@ impl State {
         Ok(Snapshot { entries, revision })
     }
 
-    /// The changes after `cursor`, about `limit` of them but whole revisions, and how far they go.
+    /// Of about `limit` changes after `cursor`, whole revisions, those that `selection` may see; and how
+    /// far they go.
     pub(super) fn since(
         &self,
         cursor: Revision,
         limit: usize,
+        selection: &Selection,
     ) -> Result<(Vec<Arc<Event>>, Revision), TooOld> {
         if cursor < self.floor {
             return Err(TooOld { floor: self.floor });
         }
-        let mut events: Vec<Arc<Event>> = Vec::new();
-        for event in self.after(cursor) {
-            if events.len() >= limit
-                && events.last().is_some_and(|last| last.revision != event.revision)
-            {
-                let reached = events.last().map_or(cursor, |last| last.revision);
-                return Ok((events, reached));
-            }
-            events.push(Arc::clone(event));
-        }
-        Ok((events, self.revision.max(cursor)))
+        let (events, reached) = self.window.since(cursor, limit, selection);
+        Ok((events, reached.unwrap_or(self.revision.max(cursor))))
     }
 }
 
@@ -320,6 +291,7 @@ mod tests {
     use kijabi_meta::selector::LabelSelector;
 
     use super::*;
+    use crate::limits::{CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_EVENTS_MAX};
 
     fn entry(place: &str, revision: i64, label: &str) -> Arc<Entry> {
         let object = serde_json::json!({"metadata": {"labels": {"l": label}, "name": "x"}});
@@ -346,7 +318,7 @@ mod tests {
     fn told(state: &State, cursor: i64, selector: &str) -> Vec<String> {
         let selection =
             Selection { labels: LabelSelector::parse(selector).unwrap(), ..Selection::default() };
-        let (events, _) = state.since(Revision(cursor), 100).unwrap();
+        let (events, _) = state.since(Revision(cursor), 100, &Selection::default()).unwrap();
         let seen = events.iter().filter_map(|event| event.seen_by(&selection));
         seen.map(|(kind, entry)| format!("{} {} {}", kind.as_str(), entry.place, entry.revision))
             .collect()
@@ -369,7 +341,7 @@ mod tests {
     fn a_deletion_shows_the_last_state_under_the_version_of_the_deletion() {
         let mut state = State::listed(vec![arrival("g/a", 3)], Revision(5));
         remove(&mut state, "g/a", 9);
-        let (events, reached) = state.since(Revision(5), 10).unwrap();
+        let (events, reached) = state.since(Revision(5), 10, &Selection::default()).unwrap();
         let (kind, gone) = events[0].seen_by(&Selection::default()).unwrap();
         assert_eq!((kind, reached), (EventKind::Deleted, Revision(9)));
         assert_eq!(gone.object()["metadata"]["resourceVersion"], "9");
@@ -379,14 +351,23 @@ mod tests {
     #[test]
     fn the_window_is_bounded_and_says_when_it_is_too_short() {
         let mut state = State::listed(Vec::new(), Revision(10));
-        assert_eq!(state.since(Revision(9), 1).unwrap_err(), TooOld { floor: Revision(10) });
+        assert_eq!(
+            state.since(Revision(9), 1, &Selection::default()).unwrap_err(),
+            TooOld { floor: Revision(10) }
+        );
         let most = CACHE_WINDOW_EVENTS_MAX as i64;
         for revision in 11..=11 + most {
             put(&mut state, "g/a", revision, "x");
         }
         assert_eq!(state.window.len(), CACHE_WINDOW_EVENTS_MAX);
-        assert_eq!(state.since(Revision(10), 1).unwrap_err(), TooOld { floor: Revision(11) });
-        assert_eq!(state.since(Revision(11), usize::MAX).unwrap().0.len(), CACHE_WINDOW_EVENTS_MAX);
+        assert_eq!(
+            state.since(Revision(10), 1, &Selection::default()).unwrap_err(),
+            TooOld { floor: Revision(11) }
+        );
+        assert_eq!(
+            state.since(Revision(11), usize::MAX, &Selection::default()).unwrap().0.len(),
+            CACHE_WINDOW_EVENTS_MAX
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -401,9 +382,12 @@ mod tests {
         assert_eq!(state.window_len(), 100);
         tokio::time::advance(std::time::Duration::from_secs(1)).await;
         state.apply(Vec::new(), Revision(102));
-        assert_eq!((state.len(), state.window_len(), state.window_bytes), (0, 0, 0));
-        assert_eq!(state.since(Revision(99), 1).unwrap_err(), TooOld { floor: Revision(100) });
-        assert!(state.since(Revision(100), 1).unwrap().0.is_empty());
+        assert_eq!((state.len(), state.window_len()), (0, 0));
+        assert_eq!(
+            state.since(Revision(99), 1, &Selection::default()).unwrap_err(),
+            TooOld { floor: Revision(100) }
+        );
+        assert!(state.since(Revision(100), 1, &Selection::default()).unwrap().0.is_empty());
     }
 
     #[test]
@@ -412,7 +396,7 @@ mod tests {
         let all = ["g/a", "g/b", "g/c"].map(|place| arrival(place, 2));
         state.apply(all.into(), Revision(2));
         put(&mut state, "g/d", 3, "x");
-        let (events, reached) = state.since(Revision(1), 1).unwrap();
+        let (events, reached) = state.since(Revision(1), 1, &Selection::default()).unwrap();
         assert_eq!((events.len(), reached), (3, Revision(2)));
     }
 
@@ -442,8 +426,11 @@ mod tests {
         assert_eq!((list(&state, ""), list(&state, "a")), (Err(why.clone()), Err(why.clone())));
         assert_eq!((list(&state, "b"), state.get("a", "x")), (Ok(1), Err(why)));
         // Nobody is told that it went.
-        assert_eq!(state.since(Revision(5), 9).unwrap_err(), TooOld { floor: Revision(6) });
-        assert!(state.since(Revision(6), 9).unwrap().0.is_empty());
+        assert_eq!(
+            state.since(Revision(5), 9, &Selection::default()).unwrap_err(),
+            TooOld { floor: Revision(6) }
+        );
+        assert!(state.since(Revision(6), 9, &Selection::default()).unwrap().0.is_empty());
         put(&mut state, "a/x", 7, "x");
         assert_eq!((list(&state, ""), told(&state, 6, "")), (Ok(2), vec!["ADDED a/x 7".into()]));
     }

@@ -173,7 +173,7 @@ impl Watcher {
                 // Nothing before it is for this watcher.
                 self.cursor = self.cursor.max(Revision(missed.0 - 1));
             }
-            let found = state.since(self.cursor, WATCH_BATCH_EVENTS_MAX);
+            let found = state.since(self.cursor, WATCH_BATCH_EVENTS_MAX, &self.selection);
             let (events, reached) = found.map_err(|too_old| {
                 let text = format!("too old resource version: {} ({})", self.cursor, too_old.floor);
                 WatchItem::Failed(ApiError::expired(text))

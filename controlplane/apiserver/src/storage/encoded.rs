@@ -92,6 +92,17 @@ impl EncodedObject {
         }
     }
 
+    /// The same with its document taken out (no bytes), or put back.
+    pub(crate) fn with_bytes(&self, bytes: Vec<u8>) -> Self {
+        Self {
+            bytes: bytes.into(),
+            rest: self.rest,
+            metadata: self.metadata.clone(),
+            managed: self.managed.clone(),
+            version: self.version.clone(),
+        }
+    }
+
     /// The whole document.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
