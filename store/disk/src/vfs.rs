@@ -16,11 +16,6 @@ use std::path::Path;
 pub trait Vfs: Send + Sync + 'static {
     /// Opens a file for reading and writing; creates it if `create` and it is missing.
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn VfsFile>>;
-    /// Opens a file once more, for writes past the page cache. `None` if the file system cannot
-    /// write less than a page that way.
-    fn open_direct(&self, _path: &Path) -> Option<DirectFile> {
-        None
-    }
     /// The names in a folder, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Creates a folder and its parents, readable by the owner only, durable when this returns.
@@ -50,18 +45,6 @@ pub trait VfsFile: Send + Sync + 'static {
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// The least that a write through the page cache sends to the device. The address of bytes that are
-/// written to a [`DirectFile`] is a multiple of it.
-pub const PAGE_BYTES: usize = 4096;
-
-/// A file whose writes go to the device at once. They are durable only after a sync, as others are.
-pub struct DirectFile {
-    /// The file. It refuses writes that are not aligned with `InvalidInput`.
-    pub file: Box<dyn VfsFile>,
-    /// The offset and the length of each write are multiples of this.
-    pub sector_bytes: usize,
-}
-
 /// The operating system's files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealVfs;
@@ -80,20 +63,6 @@ impl Vfs for RealVfs {
             .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
             .open(path)?;
         Ok(Box::new(RealFile(file)))
-    }
-
-    fn open_direct(&self, path: &Path) -> Option<DirectFile> {
-        use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
-        let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(open(path, flags, Mode::empty()).ok()?);
-        // Both are zero before Linux 6.1, and where the flag is accepted but has no effect.
-        let status = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-        let (sector_bytes, memory) =
-            (status.stx_dio_offset_align as usize, status.stx_dio_mem_align as usize);
-        let fits = sector_bytes < PAGE_BYTES
-            && PAGE_BYTES.is_multiple_of(sector_bytes)
-            && PAGE_BYTES.is_multiple_of(memory);
-        fits.then(|| DirectFile { file: Box::new(RealFile(file)), sector_bytes })
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {

@@ -157,15 +157,6 @@ pub struct StateBatch {
 }
 
 impl StateBatch {
-    /// Bytes of its keys and values: what it adds to the database at most.
-    pub fn bytes(&self) -> usize {
-        let sizes = self.ops.iter().map(|op| match op {
-            StateOp::Put { key, value, .. } => key.len() + value.len(),
-            StateOp::Delete { key, .. } => key.len(),
-        });
-        sizes.sum()
-    }
-
     /// Sets `key` in `table`.
     pub fn put(&mut self, table: Table, key: impl Into<Vec<u8>>, value: impl Into<Bytes>) {
         self.ops.push(StateOp::Put { table, key: key.into(), value: value.into() });

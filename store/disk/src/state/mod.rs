@@ -101,10 +101,7 @@ impl State {
 
     /// Writes a batch, whole.
     pub fn write(&self, batch: &StateBatch) -> Result<(), StateError> {
-        // Room for the batch's header, and for each operation's tag and lengths.
-        const OVERHEAD_BYTES: usize = 32;
-        let bytes = batch.bytes() + (batch.ops.len() + 1) * OVERHEAD_BYTES;
-        let mut writes = WriteBatch::with_capacity_bytes(bytes);
+        let mut writes = WriteBatch::default();
         for op in &batch.ops {
             match op {
                 StateOp::Put { table: Table::Key, key, value } => {

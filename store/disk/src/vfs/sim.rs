@@ -7,13 +7,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{DirectFile, PAGE_BYTES, Vfs, VfsFile};
-
-const SECTOR_BYTES: usize = 512;
+use super::{Vfs, VfsFile};
 
 /// The content of a disk.
 pub(crate) type Image = BTreeMap<PathBuf, Vec<u8>>;
@@ -35,9 +33,6 @@ struct Disk {
     ops: Vec<Op>,
     /// Calls left before every write and sync fails.
     fail_after: Option<usize>,
-    /// The sector's size that is claimed for direct writes, if there are any.
-    sector_bytes: Option<usize>,
-    told: Option<mpsc::Sender<()>>,
 }
 
 /// The file system. Cloning shares.
@@ -47,7 +42,6 @@ pub(crate) struct SimVfs(Arc<Mutex<Disk>>);
 struct SimFile {
     disk: Arc<Mutex<Disk>>,
     path: PathBuf,
-    direct: bool,
 }
 
 // === impl SimVfs ===
@@ -55,22 +49,6 @@ struct SimFile {
 impl SimVfs {
     pub(crate) fn from_image(image: Image) -> Self {
         Self(Arc::new(Mutex::new(Disk { files: image, ..Disk::default() })))
-    }
-
-    /// Offers direct writes.
-    pub(crate) fn with_sectors(self) -> Self {
-        self.claiming_sectors_of(SECTOR_BYTES)
-    }
-
-    /// Offers direct writes, and refuses those that are not whole sectors of the true size.
-    pub(crate) fn claiming_sectors_of(self, bytes: usize) -> Self {
-        self.0.lock().sector_bytes = Some(bytes);
-        self
-    }
-
-    /// Sends a message after each recorded call.
-    pub(crate) fn tell_calls(&self, to: mpsc::Sender<()>) {
-        self.0.lock().told = Some(to);
     }
 
     pub(crate) fn image(&self) -> Image {
@@ -99,7 +77,6 @@ impl Disk {
         }
         apply(&mut self.files, &op);
         self.ops.push(op);
-        self.told.take_if(|told| told.send(()).is_err());
         Ok(())
     }
 }
@@ -132,12 +109,7 @@ impl Vfs for SimVfs {
             }
             disk.record(Op::Create(path.to_owned()))?;
         }
-        Ok(Box::new(SimFile { disk: Arc::clone(&self.0), path: path.to_owned(), direct: false }))
-    }
-
-    fn open_direct(&self, path: &Path) -> Option<DirectFile> {
-        let file = SimFile { disk: Arc::clone(&self.0), path: path.to_owned(), direct: true };
-        Some(DirectFile { file: Box::new(file), sector_bytes: self.0.lock().sector_bytes? })
+        Ok(Box::new(SimFile { disk: Arc::clone(&self.0), path: path.to_owned() }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -168,11 +140,6 @@ impl Vfs for SimVfs {
 
 impl VfsFile for SimFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let aligned = (offset as usize | bytes.len()).is_multiple_of(SECTOR_BYTES)
-            && bytes.as_ptr().addr().is_multiple_of(PAGE_BYTES);
-        if self.direct && !aligned {
-            return Err(io::ErrorKind::InvalidInput.into());
-        }
         self.disk.lock().record(Op::Write(self.path.clone(), offset, bytes.to_vec()))
     }
 
@@ -237,7 +204,7 @@ pub(crate) fn crash_images(ops: &[Op], seed: u64, visit: &mut dyn FnMut(Image)) 
     if let Some(last) = last_write
         && let Op::Write(path, offset, bytes) = loose[last]
     {
-        for cut in (0..bytes.len()).step_by(SECTOR_BYTES).skip(1) {
+        for cut in (0..bytes.len()).step_by(512).skip(1) {
             let head = Op::Write(path.clone(), *offset, bytes[..cut].to_vec());
             let tail = Op::Write(path.clone(), *offset + cut as u64, bytes[cut..].to_vec());
             for part in [head, tail] {
@@ -246,10 +213,10 @@ pub(crate) fn crash_images(ops: &[Op], seed: u64, visit: &mut dyn FnMut(Image)) 
                 visit(image_of(&kept));
             }
         }
-        // The file has its new length, but none of the data: what it held before is still there.
-        let longer = Op::Write(path.clone(), *offset + bytes.len() as u64, Vec::new());
+        // The file has its new length, but none of the data.
+        let zeros = Op::Write(path.clone(), *offset, vec![0; bytes.len()]);
         let mut kept = loose.clone();
-        kept[last] = &longer;
+        kept[last] = &zeros;
         visit(image_of(&kept));
     }
     for round in 0..2_u64 {

@@ -166,12 +166,7 @@ impl Memory {
 
     /// Drops cached data from the front while there is too much of it.
     pub(crate) fn evict(&mut self) {
-        self.evict_before(u64::MAX, self.cache_bytes_max);
-    }
-
-    /// Drops cached data of entries before `index` while there are more than `bytes_max` in all.
-    pub(crate) fn evict_before(&mut self, index: u64, bytes_max: usize) {
-        while self.cached_bytes > bytes_max && self.first + (self.cached_from as u64) < index {
+        while self.cached_bytes > self.cache_bytes_max {
             match self.slots.get_mut(self.cached_from) {
                 Some(slot) if slot.place.is_some() => {
                     self.cached_bytes -= slot.data.take().map_or(0, |data| data.len());

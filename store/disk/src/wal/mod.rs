@@ -11,7 +11,6 @@ mod frame;
 mod memory;
 mod queue;
 mod recover;
-mod sectors;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -30,7 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use error::WalError;
 use frame::{ENTRY_PREFIX_BYTES, Record};
 use memory::Found;
-use queue::{Inner, Shared, Turn};
+use queue::{Inner, Shared};
 use writer::{Job, Writer};
 
 use crate::vfs::Vfs;
@@ -132,11 +131,8 @@ impl Wal {
         let thread = std::thread::Builder::new()
             .name("raft-log".into())
             .spawn(move || {
-                while let Some(turn) = jobs.take_turn() {
-                    match turn {
-                        Turn::Batch(batch) => writes.lock().turn(batch),
-                        Turn::Rest => writes.lock().rest(),
-                    }
+                while let Some(batch) = jobs.take_jobs() {
+                    writes.lock().turn(batch);
                     jobs.end_turn();
                 }
             })
@@ -250,15 +246,9 @@ impl Wal {
         drop(forgotten);
     }
 
-    /// As [`Wal::read`], if all of them are in memory. A member that sends entries to nobody reads
-    /// them once, in order, to apply them; so most of those before `range` leave the memory.
+    /// As [`Wal::read`], if all of them are in memory.
     pub fn read_cached(&self, range: Range<u64>, bytes_max: usize) -> Option<Vec<LogEntry>> {
-        let mut inner = self.0.shared.inner.lock();
-        if !inner.replicates {
-            inner.memory.evict_before(range.start, limits::LOG_CACHE_APPLIED_BYTES);
-        }
-        let found = inner.memory.read(range.start, range.end, bytes_max);
-        drop(inner);
+        let found = self.0.shared.inner.lock().memory.read(range.start, range.end, bytes_max);
         let cached = |found| match found {
             Found::Cached(entry) => Some(entry),
             Found::OnDisk(..) => None,

@@ -29,9 +29,6 @@ const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 /// More bytes than a few small requests have go to the writer's thread if a sync takes its time.
 const LITTLE_BYTES_MAX: usize = 1 << 10;
 
-/// A log that was given nothing for so long is at rest.
-const REST_AFTER: Duration = Duration::from_millis(100);
-
 /// Bytes of a record that names an entry only.
 const ENTRY_ID_BYTES: usize = 16;
 
@@ -44,13 +41,6 @@ pub(super) struct Shared {
     pub(super) wake: Condvar,
 }
 
-/// What the writer's thread is to do.
-pub(super) enum Turn {
-    Batch(Vec<Job>),
-    /// What was put off by [`Shared::put_off_until_rest`].
-    Rest,
-}
-
 pub(super) struct Inner {
     pub(super) memory: Memory,
     pub(super) jobs: Vec<Job>,
@@ -60,8 +50,6 @@ pub(super) struct Inner {
     pub(super) urgent: usize,
     /// Whether somebody writes; nobody else does then.
     pub(super) writing: bool,
-    /// Whether the writer has something to do once the log is at rest.
-    awaits_rest: bool,
     /// Syncs in a row that took next to no time.
     quick_syncs: u32,
     /// Syncs in a row that took no longer than waking a thread for each.
@@ -110,30 +98,15 @@ impl Shared {
 
     /// Waits for a job somebody waits for; gives all there are, up to a batch's size. `None` once
     /// the log is closed and everything is written.
-    pub(super) fn take_turn(&self) -> Option<Turn> {
+    pub(super) fn take_jobs(&self) -> Option<Vec<Job>> {
         let mut inner = self.inner.lock();
         while inner.writing || (inner.urgent == 0 && !inner.closed) {
-            if !inner.awaits_rest {
-                self.wake.wait(&mut inner);
-                continue;
-            }
-            let issued = inner.issued;
-            let quiet = self.wake.wait_for(&mut inner, REST_AFTER).timed_out();
-            if quiet && inner.issued == issued && !inner.writing && inner.urgent == 0 {
-                return inner.take_rest();
-            }
+            self.wake.wait(&mut inner);
         }
         if inner.jobs.is_empty() || inner.failed.is_some() {
-            return inner.take_rest();
+            return None;
         }
-        Some(Turn::Batch(inner.take_batch()))
-    }
-
-    /// Asks for a [`Turn::Rest`] once nothing has come for a while, or the log is closed.
-    pub(super) fn put_off_until_rest(&self) {
-        if !std::mem::replace(&mut self.inner.lock().awaits_rest, true) {
-            self.wake.notify_one();
-        }
+        Some(inner.take_batch())
     }
 
     /// Lets the next one write.
@@ -210,7 +183,6 @@ impl Inner {
             issued: 0,
             urgent: 0,
             writing: false,
-            awaits_rest: false,
             quick_syncs: 0,
             fair_syncs: 0,
             replicates: false,
@@ -239,12 +211,6 @@ impl Inner {
             (false, _) if quick && bytes <= AT_ONCE_BYTES_MAX => Writes::CallerNow,
             (false, _) => Writes::Thread,
         }
-    }
-
-    /// Takes what was put off, if there is something and the log has not failed.
-    fn take_rest(&mut self) -> Option<Turn> {
-        self.writing = std::mem::take(&mut self.awaits_rest) && self.failed.is_none();
-        self.writing.then_some(Turn::Rest)
     }
 
     /// Takes what is waiting, up to a batch's size, to be written by whoever calls.

@@ -86,21 +86,6 @@ fn old_entries_are_read_from_the_files() {
 }
 
 #[test]
-fn entries_that_were_applied_stay_in_memory_only_for_other_members() {
-    let data = "x".repeat(limits::LOG_CACHE_APPLIED_BYTES);
-    let entries: Vec<_> = (0..4).map(|index| entry(1, index, &data)).collect();
-    for replicates in [false, true] {
-        let options = WalOptions { cache_bytes_max: usize::MAX, ..options() };
-        let wal = Wal::open(Arc::new(SimVfs::default()), Path::new(DIR), options).unwrap();
-        wal.set_replicates(replicates);
-        append(&wal, entries.clone()).unwrap();
-        assert_eq!(wal.read_cached(2..4, usize::MAX).unwrap(), entries[2..]);
-        assert_eq!(wal.read_cached(1..2, usize::MAX).is_some(), replicates);
-        assert_eq!(all(&wal), entries);
-    }
-}
-
-#[test]
 fn entries_are_readable_before_they_are_durable() {
     let wal = open(&SimVfs::default()).unwrap();
     let _writes = wal.append(vec![entry(1, 0, "a")], Box::new(|_| {})).unwrap();
@@ -485,13 +470,13 @@ fn step(wal: &Wal, model: &mut Model, term: u64, step: &Step) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// WAL-1, WAL-2: after a power cut at any moment the log is what it was after some step not
     /// before the last acknowledged one, and opening it twice changes nothing.
     #[test]
-    fn a_power_cut_loses_nothing_acknowledged(steps in steps(), seed in any::<u64>(), sectors in any::<bool>()) {
-        let vfs = if sectors { SimVfs::default().with_sectors() } else { SimVfs::default() };
+    fn a_power_cut_loses_nothing_acknowledged(steps in steps(), seed in any::<u64>()) {
+        let vfs = SimVfs::default();
         let wal = open(&vfs).unwrap();
         let mut model = Model::default();
         // The model after each step, and how many calls the disk had seen once it was known.

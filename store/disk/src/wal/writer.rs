@@ -1,11 +1,10 @@
 //! Writing the Raft log: on a thread of its own, or on the caller's while the disk is quick.
 //!
 //! Owns: group commit, rotation, removal of purged segments. Must not know: what entries hold. A
-//! newcomer's trap: no timer delays a batch. While one sync runs, requests collect; the next batch
-//! is whatever has collected, so an idle log answers at once and a busy one syncs in large batches.
+//! newcomer's trap: there is no timer. While one sync runs, requests collect; the next batch is
+//! whatever has collected, so an idle log answers at once and a busy one syncs in large batches.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kijabi_base::check;
 
@@ -14,7 +13,6 @@ use super::error::WalError;
 use super::frame::{self, Record};
 use super::memory::Place;
 use super::queue::Shared;
-use super::sectors::Sectors;
 use super::segment::{self, HardState, Segment};
 
 /// Room that was reserved and never written costs a sync more than room that was: the file system
@@ -41,8 +39,6 @@ pub(crate) struct Writer {
     /// Oldest first, each with the greatest index it has ever held.
     segments: Vec<(Arc<Segment>, Option<u64>)>,
     offset: u64,
-    /// Writes the last segment if its file system can write less than a page.
-    sectors: Option<Sectors>,
     /// Where the room begins that was never written.
     reserved: u64,
     /// Everything before this offset is durable. Frames say so: see `frame.rs`.
@@ -53,14 +49,6 @@ pub(crate) struct Writer {
     /// The number of the last job that was written, and of the last one that a sync has covered.
     last_written: u64,
     last_synced: u64,
-}
-
-/// A write that is not synced yet.
-#[derive(Clone, Copy)]
-struct Written {
-    bytes: usize,
-    /// How long it has waited for the device, which a write to the page cache leaves to the sync.
-    waited: Duration,
 }
 
 /// Ends the log if whoever writes panics.
@@ -85,13 +73,10 @@ impl Writer {
         written: HardState,
     ) -> Self {
         let (reserved, durable) = (offset, offset);
-        let sectors =
-            segments.last().and_then(|(last, _)| Sectors::open(&*shared.vfs, last, offset));
         Self {
             shared,
             segments,
             offset,
-            sectors,
             reserved,
             durable,
             written,
@@ -117,17 +102,6 @@ impl Writer {
             tracing::error!(%error, "the raft log cannot be written; the member must stop");
             self.shared.fail(&error, Vec::new());
         }
-    }
-
-    /// Does what was put off until the log is at rest.
-    pub(crate) fn rest(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        let _ends = Panics(&shared);
-        if let Err(error) = self.mark_synced() {
-            tracing::error!(%error, "the raft log cannot be written; the member must stop");
-            self.shared.fail(&error, Vec::new());
-        }
-        self.buffer = Vec::new();
     }
 
     /// Answers those who wait: only after the sync (WAL-1).
@@ -176,19 +150,19 @@ impl Writer {
                 }
             }
         }
-        let written = self.write_ahead(&segment)?;
-        self.sync(&segment, written)?;
+        self.write_ahead(&segment)?;
+        self.sync(&segment)?;
         self.shared.placed(places);
         Ok(())
     }
 
-    fn write(&mut self, segment: &Segment) -> Result<Written, WalError> {
+    fn write(&mut self, segment: &Segment) -> Result<(), WalError> {
         let end = self.offset + self.buffer.len() as u64;
         self.write_to(segment, end)
     }
 
     /// Writes what is to be synced, and zeros where that makes later syncs cheaper.
-    fn write_ahead(&mut self, segment: &Segment) -> Result<Written, WalError> {
+    fn write_ahead(&mut self, segment: &Segment) -> Result<(), WalError> {
         let end = self.offset + self.buffer.len() as u64;
         if end > self.reserved && self.buffer.len() <= ZEROED_FOR_BYTES_MAX {
             let zeroed = end.next_multiple_of(ZEROED_BYTES).min(self.shared.options.segment_bytes);
@@ -198,29 +172,23 @@ impl Writer {
     }
 
     /// Writes the buffer; what follows goes to `end`.
-    fn write_to(&mut self, segment: &Segment, end: u64) -> Result<Written, WalError> {
-        let failed = |error| WalError::io(&segment.path, error);
-        let mut written = Written { bytes: self.buffer.len(), waited: Duration::ZERO };
-        if let Some(sectors) = &mut self.sectors {
-            let started = kijabi_base::clock::now();
-            let advance = (end - self.offset) as usize;
-            sectors.append(segment, &mut self.buffer, advance).map_err(failed)?;
-            written.waited = started.elapsed();
-        } else {
-            segment.file.write_at(self.offset, &self.buffer).map_err(failed)?;
-        }
-        self.reserved = self.reserved.max(self.offset + written.bytes as u64);
+    fn write_to(&mut self, segment: &Segment, end: u64) -> Result<(), WalError> {
+        segment
+            .file
+            .write_at(self.offset, &self.buffer)
+            .map_err(|error| WalError::io(&segment.path, error))?;
+        self.reserved = self.reserved.max(self.offset + self.buffer.len() as u64);
         self.offset = end;
-        Ok(written)
+        Ok(())
     }
 
-    fn sync(&mut self, segment: &Segment, written: Written) -> Result<(), WalError> {
+    fn sync(&mut self, segment: &Segment) -> Result<(), WalError> {
         let started = kijabi_base::clock::now();
         segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
         (self.durable, self.last_synced) = (self.offset, self.last_written);
-        let took = written.waited + started.elapsed();
+        let took = started.elapsed();
         self.shared.synced(took);
-        (self.shared.options.on_sync)(written.bytes, took);
+        (self.shared.options.on_sync)(self.buffer.len(), took);
         Ok(())
     }
 
@@ -229,12 +197,11 @@ impl Writer {
         let old = self.current();
         self.buffer.clear();
         frame::encode(&mut self.buffer, old.salt, self.durable as u32, &Record::Seal);
-        let written = self.write(&old)?;
-        self.sync(&old, written)?;
+        self.write(&old)?;
+        self.sync(&old)?;
         let Shared { vfs, dir, options, .. } = &*self.shared;
         let (segment, offset) =
             segment::create(&**vfs, dir, old.sequence + 1, &self.written, options)?;
-        self.sectors = Sectors::open(&**vfs, &segment, offset);
         self.segments.push((Arc::new(segment), None));
         (self.offset, self.reserved, self.durable) = (offset, offset, offset);
         Ok(())
@@ -242,22 +209,15 @@ impl Writer {
 
     fn after_batch(&mut self) -> Result<(), WalError> {
         self.remove_purged();
-        if self.sectors.is_some() {
-            // The mark would be a write to the device, and the next batch says the same.
-            self.shared.put_off_until_rest();
-        } else if self.shared.is_idle() {
-            self.mark_synced()?;
+        if self.shared.is_idle() {
+            // Not synced: it only has to survive what leaves the disk's content intact, and then
+            // it tells a flipped bit in the last batch from a torn write.
+            let segment = self.current();
+            self.buffer.clear();
+            frame::encode(&mut self.buffer, segment.salt, self.durable as u32, &Record::Synced);
+            self.write(&segment)?;
         }
         Ok(())
-    }
-
-    /// The mark is not synced: it only has to survive what leaves the disk's content intact, and
-    /// then it tells a flipped bit in the last batch from a torn write.
-    fn mark_synced(&mut self) -> Result<(), WalError> {
-        let segment = self.current();
-        self.buffer.clear();
-        frame::encode(&mut self.buffer, segment.salt, self.durable as u32, &Record::Synced);
-        self.write(&segment).map(drop)
     }
 
     fn current(&self) -> Arc<Segment> {

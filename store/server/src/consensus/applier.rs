@@ -15,7 +15,7 @@ use kijabi_base::{check, clock};
 use kijabi_disk::snapshot::{Checkpoint, StateHome};
 use kijabi_disk::state::State;
 use kijabi_disk::wal::Wal;
-use kijabi_machine::state::{StateError, StateView as _, Table};
+use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView as _, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
 use kijabi_proto::command::MemberAttributes;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -301,7 +301,7 @@ impl Applier {
         if let Some((before, now)) = members {
             inner.hooks.members(&before, &now);
         }
-        let (bytes, id) = (applied.state.bytes() as u64, to_disk_id(log_id));
+        let (bytes, id) = (batch_bytes(&applied.state), to_disk_id(log_id));
         inner.hooks.applied((id.term, id.index), revision, bytes, batch, applied);
         inner.hooks.took(id.index, begun.elapsed());
         Ok(())
@@ -329,6 +329,15 @@ fn rows(membership: &StoredMembership) -> Vec<MemberAttributes> {
         is_learner: peer.learner,
     };
     membership.nodes().map(row).collect()
+}
+
+/// What a batch adds to the database at most.
+fn batch_bytes(batch: &StateBatch) -> u64 {
+    let sizes = batch.ops.iter().map(|op| match op {
+        StateOp::Put { key, value, .. } => key.len() + value.len(),
+        StateOp::Delete { key, .. } => key.len(),
+    });
+    sizes.sum::<usize>() as u64
 }
 
 impl RaftStateMachine<TypeConfig> for Applier {
