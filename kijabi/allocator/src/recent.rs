@@ -1,8 +1,7 @@
 //! The blocks that a thread has freed last, which it takes again first.
 //!
 //! mimalloc reuses a freed block only after all other free blocks of its page, and by then the block
-//! has left the processor's cache. A request builds and drops thousands of small blocks, so most of
-//! the time in the allocator was the wait for memory.
+//! may have left the processor's cache. A request builds and drops thousands of small blocks.
 
 #![allow(unsafe_code, reason = "a free block holds the link to the next")]
 
