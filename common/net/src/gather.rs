@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 
 use bytes::{Buf as _, BytesMut};
 use futures::task::AtomicWaker;
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes that may wait to be written together; more of them are written at once.
@@ -130,6 +131,12 @@ impl<S: AsyncWrite + Unpin> Gather<S> {
             return Poll::Ready(Ok(0));
         }
         Pin::new(&mut self.stream).poll_write(context, more)
+    }
+}
+
+impl<S: Connection> Connection for Gather<S> {
+    fn connected(&self) -> Connected {
+        self.stream.connected()
     }
 }
 

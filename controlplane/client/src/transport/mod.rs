@@ -13,13 +13,18 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper_rustls::{
-    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
+    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, MaybeHttpsStream,
+    ResolveServerName,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
 use kijabi_common::metrics::Component;
+use kijabi_net::gather::Gather;
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt as _};
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tower::util::MapResponse;
 use tower::{BoxError, ServiceBuilder};
 
 use self::calls::Call;
@@ -35,7 +40,10 @@ const PING_ANSWER_MAX: Duration = Duration::from_secs(15);
 /// Time until a response begins: an API server's own limit is a minute.
 const RESPONSE_MAX: Duration = Duration::from_secs(70);
 
-type Connector = HttpsConnector<HttpConnector>;
+type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+/// Above TLS, so that the frames of a request, and requests that are ready together, are one record.
+type Gathered = TokioIo<Gather<TokioIo<Stream>>>;
+type Connector = MapResponse<HttpsConnector<HttpConnector>, fn(Stream) -> Gathered>;
 type Connection = hyper_util::client::legacy::Client<Connector, Body>;
 
 /// A client for `config`. It connects directly, whatever proxy the environment names. Its requests
@@ -69,7 +77,8 @@ fn connector(config: &kube::Config) -> Result<Connector, BoxError> {
         }
         None => Arc::new(DefaultServerNameResolver::default()),
     };
-    Ok(HttpsConnector::new(tcp, tls, false, names))
+    let gathered = |stream| TokioIo::new(Gather::always(TokioIo::new(stream)));
+    Ok(MapResponse::new(HttpsConnector::new(tcp, tls, false, names), gathered))
 }
 
 struct Pool {
@@ -123,7 +132,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use hyper::body::Frame;
-    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use hyper_util::rt::TokioExecutor;
     use kijabi_common::tasks::{self, Shutdown};
     use rustls::pki_types::PrivateKeyDer;
 
