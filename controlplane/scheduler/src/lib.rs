@@ -19,6 +19,7 @@ mod metrics;
 pub mod node;
 pub mod plugins;
 pub mod pod;
+mod pod_api;
 pub mod preemption;
 pub mod queue;
 pub mod resources;

@@ -14,7 +14,7 @@ use kijabi_client::time::now_time;
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, panics, rng};
 use kube::Client;
-use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -23,6 +23,7 @@ use crate::cluster::Cluster;
 use crate::extender::{self, Extender};
 use crate::plugins::dynamic_resources::bind::{deallocate_unused, pre_bind};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
+use crate::pod_api::PodApi;
 use crate::preemption::Preemption;
 use crate::queue::{Attempt, Event, Queue};
 use crate::schedule::{self, Advice, Next, Unschedulable};
@@ -264,7 +265,7 @@ impl Term {
         nominated: Option<&str>,
     ) {
         let key = kijabi_client::Key::of(pod);
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let api = PodApi::new(&self.client, &key);
         let mut current = pod.clone();
         for _ in 0..limits::STATUS_WRITE_ATTEMPTS {
             let is_bound = current.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
@@ -284,17 +285,14 @@ impl Term {
                 "observedGeneration": pod.metadata.generation,
             });
             // The version keeps a late write from overwriting the condition that a binding set.
-            let patch = Patch::Strategic(json!({
+            let patch = json!({
                 "metadata": {"resourceVersion": current.metadata.resource_version},
                 "status": {"conditions": [condition], "nominatedNodeName": nominated,
                     "observedGeneration": pod.metadata.generation},
-            }));
-            let Err(error) = api.patch_status(&key.name, &PatchParams::default(), &patch).await
-            else {
-                return;
-            };
+            });
+            let Err(error) = api.patch_status(patch).await else { return };
             tracing::debug!(pod = %key, %error, "could not write why the pod waits");
-            match api.get(&key.name).await {
+            match api.get().await {
                 Ok(fresh) if fresh.metadata.uid == pod.metadata.uid => current = fresh,
                 _ => return,
             }
@@ -352,7 +350,6 @@ impl Term {
     }
 
     async fn try_bind(&self, pod: &PodInfo, node: &str) -> kube::Result<()> {
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.key.namespace);
         let binding = Binding {
             metadata: ObjectMeta {
                 name: Some(pod.key.name.clone()),
@@ -366,10 +363,7 @@ impl Term {
                 ..ObjectReference::default()
             },
         };
-        let params = PostParams::default();
-        let _: serde::de::IgnoredAny =
-            api.create_subresource("binding", &pod.key.name, &params, &binding).await?;
-        Ok(())
+        PodApi::new(&self.client, &pod.key).bind(&binding).await
     }
 
     async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
@@ -393,10 +387,8 @@ impl Term {
     }
 
     async fn write_status(&self, pod: &PodInfo, status: serde_json::Value) {
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.key.namespace);
-        let patch = Patch::Strategic(json!({ "status": status }));
-        let written = api.patch_status(&pod.key.name, &PatchParams::default(), &patch).await;
-        if let Err(error) = written {
+        let api = PodApi::new(&self.client, &pod.key);
+        if let Err(error) = api.patch_status(json!({ "status": status })).await {
             tracing::debug!(pod = %pod.key, %error, "could not write why the pod waits");
         }
     }
@@ -439,7 +431,7 @@ impl Term {
         victim: &PodInfo,
         object: &WatchedPod,
     ) -> kube::Result<()> {
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &victim.key.namespace);
+        let api = PodApi::new(&self.client, &victim.key);
         if !(victim.preempted && victim.terminating) {
             let condition = json!({
                 "type": DISRUPTION_TARGET,
@@ -454,21 +446,16 @@ impl Term {
             });
             let patch =
                 json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-            let patch = Patch::Strategic(patch);
-            gone_is_fine(
-                api.patch_status(&victim.key.name, &PatchParams::default(), &patch).await,
-            )?;
+            gone_is_fine(api.patch_status(patch).await)?;
         }
-        let preconditions = Preconditions { uid: Some(victim.uid.clone()), resource_version: None };
-        let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        gone_is_fine(api.delete(&victim.key.name, &params).await)
+        gone_is_fine(api.delete(&victim.uid).await)
     }
 }
 
-fn gone_is_fine<T>(outcome: kube::Result<T>) -> kube::Result<()> {
+fn gone_is_fine(outcome: kube::Result<()>) -> kube::Result<()> {
     match outcome {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        outcome => outcome.map(drop),
+        outcome => outcome,
     }
 }
 

@@ -117,7 +117,8 @@ fn left(all: i64, taken: i64) -> Option<i64> {
     if taken > all {
         return Some(0);
     }
-    Some((i128::from(all - taken) * i128::from(SCORE_MAX) / i128::from(all)) as i64)
+    let wide = || (i128::from(all - taken) * i128::from(SCORE_MAX) / i128::from(all)) as i64;
+    Some((all - taken).checked_mul(SCORE_MAX).map_or_else(wide, |scaled| scaled / all))
 }
 
 #[cfg(test)]
