@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use prost::Message;
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::limits::CSI_CALL_MAX;
 
@@ -29,6 +29,17 @@ pub(crate) struct PluginInfo {
     pub(crate) supported_versions: Vec<String>,
 }
 
+async fn connect(socket: &Path) -> Result<Channel, String> {
+    let place = socket.to_owned();
+    let connector = tower::service_fn(move |_: Uri| {
+        let place = place.clone();
+        async move { tokio::net::UnixStream::connect(place).await.map(TokioIo::new) }
+    });
+    let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
+    let channel = endpoint.connect_with_connector(connector).await;
+    channel.map_err(|error| format!("{}: {error}", socket.display()))
+}
+
 /// Calls a plugin behind a socket. Each call has a connection of its own: a driver may be replaced at any
 /// time.
 pub(crate) async fn call<Q, A>(socket: &Path, path: &'static str, request: Q) -> Result<A, String>
@@ -36,16 +47,8 @@ where
     Q: Message + Default + 'static,
     A: Message + Default + 'static,
 {
-    let place = socket.to_owned();
-    let connector = tower::service_fn(move |_: Uri| {
-        let place = place.clone();
-        async move { tokio::net::UnixStream::connect(place).await.map(TokioIo::new) }
-    });
     let ask = async {
-        let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
-        let channel = endpoint.connect_with_connector(connector).await;
-        let channel = channel.map_err(|error| format!("{}: {error}", socket.display()))?;
-        let mut client = tonic::client::Grpc::new(channel);
+        let mut client = tonic::client::Grpc::new(connect(socket).await?);
         client.ready().await.map_err(|error| error.to_string())?;
         let codec = tonic_prost::ProstCodec::<Q, A>::default();
         let path = http::uri::PathAndQuery::from_static(path);

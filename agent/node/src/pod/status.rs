@@ -39,7 +39,8 @@ pub struct Context<'a> {
 
 /// The pod's status as it is now.
 pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
-    let before = view.pod.status.clone().unwrap_or_default();
+    let unreported = PodStatus::default();
+    let before = view.pod.status.as_ref().unwrap_or(&unreported);
     let init =
         statuses(view, context, init_containers(view.pod), before.init_container_statuses.as_ref());
     let apps =
@@ -72,8 +73,11 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
         pod_ips: (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect()),
         observed_generation: generation,
         phase: Some(phase),
-        qos_class: before.qos_class.or_else(|| Some(resources::qos_class(view.pod).to_owned())),
-        start_time: before.start_time.or_else(|| Some(time(context.now))),
+        qos_class: before
+            .qos_class
+            .clone()
+            .or_else(|| Some(resources::qos_class(view.pod).to_owned())),
+        start_time: before.start_time.clone().or_else(|| Some(time(context.now))),
         ..PodStatus::default()
     }
 }
