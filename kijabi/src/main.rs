@@ -21,10 +21,6 @@ use std::process::ExitCode;
 
 use crate::run::roles;
 
-/// A third of the CPU of a write went into the C library's allocator.
-#[global_allocator]
-static ALLOCATOR: kijabi_allocator::Allocator = kijabi_allocator::Allocator;
-
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();
     kijabi_allocator::use_built_in_name_services();

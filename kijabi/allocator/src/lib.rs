@@ -23,6 +23,11 @@ const NATURAL_ALIGNMENT: usize = 16;
 #[derive(Debug)]
 pub struct Allocator;
 
+/// Declared here, so that its entry points are optimised for speed while the program's own crate is not.
+#[cfg(not(test))]
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 /// The class of a block that a thread may keep when it is freed.
 #[inline]
 fn class_of(size: usize, alignment: usize) -> Option<Class> {
