@@ -25,7 +25,7 @@ fail() { echo "make dist: $1" >&2; exit 1; }
 build() {
     scripts/install.sh build
     source scripts/env.sh
-    local libraries crates profile=${KIJABI_PROFILE:-release}
+    local libraries crates flags profile=${KIJABI_PROFILE:-release}
     # RocksDB's crate asks for the shared libstdc++, and with one the program would be half static and
     # crash at its start. The linker takes what it finds first: here, only the static one.
     libraries="$CARGO_TARGET_DIR/$host/static-libraries"
@@ -35,9 +35,11 @@ build() {
     crates="${CARGO_HOME:-$HOME/.cargo}/registry/src"
     export CFLAGS="-ffile-prefix-map=$crates=crates" CXXFLAGS="-ffile-prefix-map=$crates=crates"
     # With --target, build scripts and macros are built as ever.
-    ROCKSDB_LIB_DIR="$libraries" \
-    RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$crates=crates --remap-path-prefix=$PWD=kijabi" \
-        KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" cargo build --profile "$profile" --locked --target "$host" -p kijabi
+    # These flags add to those of .cargo/config.toml, which RUSTFLAGS would replace.
+    flags="-C target-feature=+crt-static --remap-path-prefix=$crates=crates --remap-path-prefix=$PWD=kijabi"
+    ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
+        env -u RUSTFLAGS cargo build --config "target.$host.rustflags='$flags'" \
+        --profile "$profile" --locked --target "$host" -p kijabi
     program="$CARGO_TARGET_DIR/$host/$profile/kijabi"
     if readelf --dynamic "$program" | grep NEEDED; then fail "$program needs shared libraries"; fi
 }
