@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::cluster::{Cluster, Slot};
+use crate::eligible::Passed;
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::node::Node;
 use crate::plugins::volume_binding;
@@ -18,6 +19,7 @@ pub struct Check<'a> {
     /// The pod.
     pub pod: &'a PodInfo,
     filters: Vec<Box<dyn Filter>>,
+    eligible: Passed,
     /// Why no node at all may take the pod, whatever it is like.
     pub barred: Option<String>,
     promised: BTreeMap<Slot, Vec<Arc<PodInfo>>>,
@@ -36,7 +38,13 @@ impl<'a> Check<'a> {
             .filter(|_| pod.profile.filters_with("VolumeBinding"));
         let filters =
             pod.profile.filters.iter().filter_map(|(_, prepare)| prepare(pod, cluster)).collect();
-        Self { pod, filters, barred, promised: cluster.promised_before(pod) }
+        Self {
+            pod,
+            filters,
+            eligible: cluster.eligible(pod),
+            barred,
+            promised: cluster.promised_before(pod),
+        }
     }
 
     /// Whether the node at `slot` takes the pod.
@@ -85,7 +93,14 @@ impl<'a> Check<'a> {
             return Err(Refusal::final_(Plugin::VolumeBinding, Reason::NoVolume));
         }
         let view = View { pod: self.pod, cluster, imagined: node.map(|node| (slot, node)) };
-        self.filters.iter().try_for_each(|filter| filter.filter(view, slot))
+        let is_eligible = self.eligible.has(slot);
+        for filter in &self.filters {
+            if !(is_eligible && filter.reads_node_object_only()) {
+                filter.filter(view, slot)?;
+            }
+        }
+        self.eligible.set(slot, true);
+        Ok(())
     }
 }
 

@@ -13,6 +13,7 @@ use k8s_openapi::jiff::Timestamp;
 use crate::affinity::Rule;
 use crate::budgets::Budgets;
 use crate::census::{Census, Query};
+use crate::eligible::{Eligible, Passed};
 use crate::groups::{Owners, Services};
 use crate::node::Node;
 pub use crate::node::Slot;
@@ -40,6 +41,7 @@ pub struct Cluster {
     order: Vec<Slot>,
     order_is_stale: bool,
     pub(crate) census: Census,
+    eligible: Eligible,
     /// Which nodes have which images.
     pub images: Images,
     /// The selectors of Services.
@@ -70,7 +72,10 @@ impl Cluster {
         let slot = self.slot_of(node.metadata.name.as_deref().unwrap_or_default());
         let Some(known) = self.nodes[slot].as_mut() else { return false };
         let changed = self.census.change_node(known, |known| known.update(node));
-        self.order_is_stale |= changed;
+        if changed {
+            self.order_is_stale = true;
+            self.eligible.forget(slot);
+        }
         self.images.set(slot, Some(node));
         changed
     }
@@ -231,6 +236,11 @@ impl Cluster {
         self.census.selecting(pod, weight_of, &self.nodes)
     }
 
+    /// The nodes whose Node object is known to suit `pod`.
+    pub(crate) fn eligible(&mut self, pod: &PodInfo) -> Passed {
+        self.eligible.of(pod, self.nodes.len())
+    }
+
     fn put(&mut self, pod: Arc<PodInfo>, node: &str, assumed: bool) {
         self.remove(&pod.uid);
         self.release(&pod.uid);
@@ -254,6 +264,7 @@ impl Cluster {
         }
         self.nodes[slot] = Some(Node::named(name));
         self.by_name.insert(name.to_owned(), slot);
+        self.eligible.forget(slot);
         slot
     }
 

@@ -193,6 +193,12 @@ pub trait Filter {
     /// Whether the pod may go to the node at `slot`.
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal>;
 
+    /// Whether the verdict follows from the Node object and from the pod's tolerations, node selector and
+    /// node affinity alone. The next pod with the same ones is then spared the question.
+    fn reads_node_object_only(&self) -> bool {
+        false
+    }
+
     /// Another pod is thought to be on the node at `slot`, or no longer there. Only filters that count
     /// pods of other nodes need to know.
     fn moved(&mut self, _view: View<'_>, _slot: Slot, _other: &PodInfo, _there: bool) {}

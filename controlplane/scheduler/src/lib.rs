@@ -10,6 +10,7 @@ mod census;
 pub mod check;
 pub mod cluster;
 pub mod config;
+mod eligible;
 mod extender;
 pub mod framework;
 pub mod groups;

@@ -33,6 +33,10 @@ pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<d
 }
 
 impl Filter for NodeAffinity {
+    fn reads_node_object_only(&self) -> bool {
+        true
+    }
+
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         let node = view.node(slot);
         if self.enforced.as_ref().is_some_and(|nodes| !nodes.matches(&node.name, &node.labels)) {

@@ -17,6 +17,10 @@ pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
 }
 
 impl Filter for NodeUnschedulable {
+    fn reads_node_object_only(&self) -> bool {
+        true
+    }
+
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         if view.node(slot).unschedulable {
             Err(Refusal::final_(Plugin::NodeUnschedulable, Reason::Unschedulable))

@@ -32,6 +32,10 @@ fn untolerated(view: View<'_>, slot: Slot, effects: &[&str]) -> usize {
 }
 
 impl Filter for TaintToleration {
+    fn reads_node_object_only(&self) -> bool {
+        true
+    }
+
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
         if untolerated(view, slot, &[NO_SCHEDULE, NO_EXECUTE]) > 0 {
             Err(Refusal::final_(Plugin::TaintToleration, Reason::Taint))
