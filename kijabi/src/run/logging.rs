@@ -42,6 +42,8 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     let filter = if filter.contains('=') {
         filter.to_owned()
     } else {
+        // No line of the program's own is below debug, and a release has none at all.
+        let filter = if filter.eq_ignore_ascii_case("trace") { "debug" } else { filter };
         format!("{filter}{quiet},{retries}=error")
     };
     tracing_subscriber::fmt()

@@ -343,7 +343,7 @@ impl Prober {
                     Ok(())
                 }
                 status => {
-                    tracing::trace!(status, body = answer.body, "a probe failed");
+                    tracing::debug!(status, body = answer.body, "a probe failed");
                     Err(format!("HTTP probe failed with statuscode: {status}").into())
                 }
             };

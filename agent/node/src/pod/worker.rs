@@ -203,7 +203,7 @@ impl Worker {
                 if left.is_zero() {
                     return self.end_over_deadline(pod).await;
                 }
-                tracing::trace!(pod = %self.uid, ?left, "the pod has a deadline");
+                tracing::debug!(pod = %self.uid, ?left, "the pod has a deadline");
             }
             self.follow_probes(pod, &observed, false);
             self.actuate(pod, &observed).await;
