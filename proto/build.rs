@@ -32,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "kijabi/command.proto",
         "kijabi/membership.proto",
         "kijabi/peer.proto",
+        "kijabi/txns.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());

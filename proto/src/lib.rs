@@ -50,3 +50,10 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// Metadata of a watch stream, Kijabi's own: for how many milliseconds after a response with events the
 /// next ones may be collected. It saves CPU time where a client is in no hurry.
 pub const WATCH_LINGER_MS: &str = "kijabi-linger-ms";
+
+/// The path of etcd's call for one transaction.
+pub const TXN_PATH: &str = "/etcdserverpb.KV/Txn";
+/// The path of Kijabi's own call for several: [`command::TxnsRequest`].
+pub const TXNS_PATH: &str = "/kijabi.store.v1.Txns/Run";
+/// The most transactions in one such call.
+pub const TXNS_MAX: usize = 128;

@@ -2,6 +2,7 @@
 
 mod dial;
 mod link;
+mod txns;
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
 pub use self::dial::{Dialer, TlsFiles};
-pub use self::link::Link;
+pub use self::link::{Link, timeout_value};
+pub use self::txns::Txns;
 
 /// Why a member cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, TE, USER_AGENT};
@@ -112,6 +113,11 @@ impl tower::Service<Request<Body>> for Link {
         let link = self.clone();
         Box::pin(async move { Ok(link.send(request).await?.map(Body::new)) })
     }
+}
+
+/// `limit` as the value of `grpc-timeout`.
+pub fn timeout_value(limit: Duration) -> HeaderValue {
+    HeaderValue::try_from(format!("{}m", limit.as_millis())).expect("digits and a letter")
 }
 
 fn framed(message: &impl Message) -> Result<Bytes, Status> {

@@ -40,6 +40,7 @@ mod store_lines;
 mod store_process;
 mod store_proxy;
 mod store_replace;
+mod store_txns;
 mod store_watch;
 mod streams;
 mod takeover;

@@ -389,7 +389,7 @@ impl Client {
         let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             let members = self.members_for(&key.bytes());
-            match members.unary("/etcdserverpb.KV/Txn", &request, STORE_REQUEST_TIMEOUT).await {
+            match members.txn(&request).await {
                 Ok(response) => return Ok(response),
                 Err(status) if tries_left == 0 || !was_not_sent(&status) => {
                     return Err(status.into());

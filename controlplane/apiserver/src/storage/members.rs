@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt as _;
-use http::HeaderValue;
+use kijabi_proto::etcdserverpb::{TxnRequest, TxnResponse};
 pub use kijabi_store_client::TlsFiles as StoreTls;
-use kijabi_store_client::{Dialer, Link};
+use kijabi_store_client::{Dialer, Link, Txns, timeout_value};
 use prost::Message;
 use tonic::{Code, Response, Status};
 
@@ -25,9 +25,15 @@ pub struct StoreOverride {
 }
 
 #[derive(Debug)]
+struct Member {
+    link: Link,
+    txns: Txns,
+}
+
+#[derive(Debug)]
 pub(super) struct Members {
     /// Never empty.
-    links: Vec<Link>,
+    all: Vec<Member>,
     /// Modulo the number of members, the one in use.
     failovers: AtomicUsize,
 }
@@ -54,13 +60,15 @@ impl Members {
         if endpoints.is_empty() {
             return Err(StoreError::Other("no store endpoint is given".into()));
         }
-        let links = endpoints.iter().map(|url| {
-            Dialer::new(url, tls, STORE_CONNECT_TIMEOUT, "kijabi-apiserver")
-                .map(Dialer::link)
-                .map_err(|why| StoreError::Other(format!("store endpoint {url:?}: {why}")))
+        let all = endpoints.iter().map(|url| {
+            let link = Dialer::new(url, tls, STORE_CONNECT_TIMEOUT, "kijabi-apiserver")
+                .map_err(|why| StoreError::Other(format!("store endpoint {url:?}: {why}")))?
+                .link();
+            let txns = Txns::new(link.clone(), STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX);
+            Ok(Member { link, txns })
         });
-        let links = links.collect::<Result<_, _>>()?;
-        Ok(Arc::new(Self { links, failovers: AtomicUsize::new(0) }))
+        let all = all.collect::<Result<_, StoreError>>()?;
+        Ok(Arc::new(Self { all, failovers: AtomicUsize::new(0) }))
     }
 
     /// Sends one request, once, to the member in use.
@@ -68,7 +76,8 @@ impl Members {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let send = |link| Box::pin(send(link)).map_ok(Response::into_inner);
+        let send =
+            |member: &Member| Box::pin(send(member.link.clone())).map_ok(Response::into_inner);
         self.call_within(STORE_REQUEST_TIMEOUT, send).await
     }
 
@@ -79,26 +88,30 @@ impl Members {
         question: &impl Message,
         limit: Duration,
     ) -> Result<A, Status> {
-        let timeout = HeaderValue::try_from(format!("{}m", limit.as_millis()));
-        let timeout = timeout.map_err(|error| Status::internal(error.to_string()))?;
-        let send = |link: Link| async move {
-            link.unary(path, question, timeout, STORE_RESPONSE_BYTES_MAX).await
-        };
-        Box::pin(self.call_within(limit, send)).await
+        let timeout = timeout_value(limit);
+        Box::pin(self.call_within(limit, |member| {
+            member.link.unary(path, question, timeout, STORE_RESPONSE_BYTES_MAX)
+        }))
+        .await
+    }
+
+    /// The same for a transaction that writes.
+    pub(super) async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Status> {
+        Box::pin(self.call_within(STORE_REQUEST_TIMEOUT, |member| member.txns.send(request))).await
     }
 
     /// `limit` covers the wait for a connection.
-    async fn call_within<T, F>(
-        &self,
+    async fn call_within<'a, T, F>(
+        &'a self,
         limit: Duration,
-        send: impl FnOnce(Link) -> F,
+        send: impl FnOnce(&'a Member) -> F,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let turn = self.failovers.load(Ordering::Relaxed);
-        let link = self.links[turn % self.links.len()].clone();
-        let status = match tokio::time::timeout(limit, send(link)).await {
+        let member = &self.all[turn % self.all.len()];
+        let status = match tokio::time::timeout(limit, send(member)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded("context deadline exceeded"),

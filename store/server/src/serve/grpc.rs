@@ -21,12 +21,13 @@ use kijabi_proto::etcdserverpb::watch_server::WatchServer;
 use kijabi_proto::health::health_server::HealthServer;
 use kijabi_proto::v3electionpb::election_server::ElectionServer;
 use kijabi_proto::v3lockpb::lock_server::LockServer;
+use kijabi_proto::{TXN_PATH, TXNS_PATH};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::Service as _;
 
 use super::counted::{self, Received, Sent};
-use super::{refusal, unary};
+use super::{refusal, txns, unary};
 use crate::cluster::Cluster;
 use crate::consensus::Applier;
 use crate::drivers::DatabaseSize;
@@ -132,6 +133,9 @@ impl Grpc {
         let version = request.headers().get("client-api-version");
         let version = version.and_then(|version| version.to_str().ok());
         let Some(mut call) = self.metrics.rpc.begin(request.uri().path(), version) else {
+            if request.uri().path() == TXNS_PATH {
+                return Box::pin(self.answer_txns(request.map(Body::new))).await;
+            }
             return Box::pin(self.dispatch(request.map(Body::new))).await;
         };
         if let Some(plain) = Plain::of(request.uri().path())
@@ -168,6 +172,19 @@ impl Grpc {
         };
         self.warn_if_slow(plain.path(), begun.elapsed());
         response
+    }
+
+    async fn answer_txns(&self, request: Request<Body>) -> Response<Body> {
+        let ((head, mut body), begun) = (request.into_parts(), clock::now());
+        let answers = match unary::receive(&mut body, self.bytes_max).await {
+            Ok(message) => txns::run(&self.plain, &self.metrics.rpc, &head, message).await,
+            Err(status) => Err(status),
+        };
+        self.warn_if_slow(TXN_PATH, begun.elapsed());
+        match answers {
+            Ok(answers) => unary::uncounted(&answers),
+            Err(status) => status.into_http(),
+        }
     }
 
     /// etcd's line for a unary request that took long (`--warning-unary-request-duration`).
@@ -210,7 +227,7 @@ impl Plain {
             Self::Range => "/etcdserverpb.KV/Range",
             Self::Put => "/etcdserverpb.KV/Put",
             Self::DeleteRange => "/etcdserverpb.KV/DeleteRange",
-            Self::Txn => "/etcdserverpb.KV/Txn",
+            Self::Txn => TXN_PATH,
         }
     }
 

@@ -20,6 +20,7 @@ pub mod page;
 mod refusal;
 mod stream_body;
 mod tls;
+mod txns;
 mod unary;
 
 pub(crate) use clients::Clients;

@@ -80,7 +80,7 @@ where
 }
 
 /// Reads the message.
-async fn receive<B>(body: &mut B, bytes_max: usize) -> Result<Bytes, Status>
+pub(super) async fn receive<B>(body: &mut B, bytes_max: usize) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -144,21 +144,33 @@ fn respond<A: Message>(response: tonic::Response<A>, call: Call) -> Response<Bod
     let (metadata, message, mut extensions) = response.into_parts();
     let body = match service::streamed(&mut extensions) {
         Some(body) => Body::new(Sent::new(body, call)),
-        None => Body::new(Answer { message: Some(framed(&message)), ended: false, call }),
+        None => {
+            Body::new(Answer { message: Some(framed(&message)), ended: false, call: Some(call) })
+        }
     };
-    let mut response = Response::new(body);
-    *response.headers_mut() = metadata.into_headers();
-    let grpc = HeaderValue::from_static("application/grpc");
-    response.headers_mut().insert(header::CONTENT_TYPE, grpc);
+    let mut response = with_headers(body, metadata.into_headers());
     *response.extensions_mut() = extensions;
     service::complete(response)
+}
+
+/// The answer to a call that has no metrics of its own.
+pub(super) fn uncounted(message: &impl Message) -> Response<Body> {
+    let body = Answer { message: Some(framed(message)), ended: false, call: None };
+    with_headers(Body::new(body), HeaderMap::new())
+}
+
+fn with_headers(body: Body, mut headers: HeaderMap) -> Response<Body> {
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let mut response = Response::new(body);
+    *response.headers_mut() = headers;
+    response
 }
 
 /// The body of an answer: the message, then the status.
 struct Answer {
     message: Option<Bytes>,
     ended: bool,
-    call: Call,
+    call: Option<Call>,
 }
 
 impl HttpBody for Answer {
@@ -171,13 +183,17 @@ impl HttpBody for Answer {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         if let Some(message) = this.message.take() {
-            this.call.method().sent(1, (message.len() - PREFIX_BYTES) as u64);
+            if let Some(call) = &this.call {
+                call.method().sent(1, (message.len() - PREFIX_BYTES) as u64);
+            }
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
         if std::mem::replace(&mut this.ended, true) {
             return Poll::Ready(None);
         }
-        this.call.end(Code::Ok);
+        if let Some(call) = &mut this.call {
+            call.end(Code::Ok);
+        }
         let mut status = HeaderMap::with_capacity(1);
         status.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
         Poll::Ready(Some(Ok(Frame::trailers(status))))

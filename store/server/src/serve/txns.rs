@@ -1,0 +1,67 @@
+//! Several transactions in one call, which is Kijabi's own (`proto/kijabi/txns.proto`).
+//!
+//! Owns: taking the call apart. Must not know: what a transaction does. One that only reads is refused,
+//! because its answer may be streamed and has its own bound on memory.
+
+use bytes::Bytes;
+use futures::future::join_all;
+use http::request::Parts;
+use kijabi_machine::is_read_only;
+use kijabi_proto::command::{TxnAnswer, TxnsRequest, TxnsResponse};
+use kijabi_proto::etcdserverpb::TxnRequest;
+use kijabi_proto::etcdserverpb::kv_server::Kv as _;
+use kijabi_proto::{TXN_PATH, TXNS_MAX};
+use prost::{DecodeError, Message as _};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use crate::metrics::rpc::RpcMetrics;
+use crate::service::kv::KvService;
+
+pub(super) async fn run(
+    kv: &KvService,
+    metrics: &RpcMetrics,
+    head: &Parts,
+    message: Bytes,
+) -> Result<TxnsResponse, Status> {
+    let TxnsRequest { requests } = TxnsRequest::decode(message).map_err(undecodable)?;
+    if requests.len() > TXNS_MAX {
+        return Err(Status::invalid_argument(format!("more than {TXNS_MAX} transactions")));
+    }
+    let answers = requests.into_iter().map(|request| counted(kv, metrics, head, request));
+    Ok(TxnsResponse { answers: join_all(answers).await })
+}
+
+async fn counted(kv: &KvService, metrics: &RpcMetrics, head: &Parts, request: Bytes) -> TxnAnswer {
+    let (call, received) = (metrics.begin(TXN_PATH, None), request.len());
+    let answer = match one(kv, head, request).await {
+        Ok(response) => TxnAnswer { response, ..TxnAnswer::default() },
+        Err(status) => TxnAnswer {
+            code: status.code().into(),
+            message: status.message().to_owned(),
+            response: Bytes::new(),
+        },
+    };
+    if let Some(mut call) = call {
+        let code = Code::from(answer.code);
+        call.method().received(1, received as u64);
+        call.method().sent(u64::from(code == Code::Ok), answer.response.len() as u64);
+        call.end(code);
+    }
+    answer
+}
+
+async fn one(kv: &KvService, head: &Parts, request: Bytes) -> Result<Bytes, Status> {
+    let request = TxnRequest::decode(request).map_err(undecodable)?;
+    if is_read_only(&request) {
+        return Err(Status::invalid_argument("a transaction that only reads must be sent alone"));
+    }
+    let metadata = MetadataMap::from_headers(head.headers.clone());
+    let request = tonic::Request::from_parts(metadata, head.extensions.clone(), request);
+    Ok(kv.txn(request).await?.into_inner().encode_to_vec().into())
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "for map_err")]
+fn undecodable(error: DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
