@@ -306,14 +306,6 @@ impl Parser<'_> {
 
     fn escape(&mut self) -> Result<char, String> {
         Ok(match self.next()? {
-            b'"' => '"',
-            b'\\' => '\\',
-            b'/' => '/',
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
             b'u' => {
                 let first = self.hex()?;
                 if !(0xd800..0xdc00).contains(&first) {
@@ -333,7 +325,8 @@ impl Parser<'_> {
                     char::REPLACEMENT_CHARACTER
                 }
             }
-            byte => return Err(unexpected(byte, "in string escape code")),
+            byte => super::plain::escaped_by(byte)
+                .ok_or_else(|| unexpected(byte, "in string escape code"))?,
         })
     }
 

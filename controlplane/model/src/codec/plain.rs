@@ -136,20 +136,27 @@ impl Reader<'_> {
     }
 
     fn escape(&mut self) -> Option<char> {
-        Some(match self.next()? {
-            byte @ (b'"' | b'\\' | b'/') => byte.into(),
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'n' => '\n',
-            b'r' => '\r',
-            b't' => '\t',
+        match self.next()? {
             b'u' => {
                 let digit = |code, _| Some(code * 16 + char::from(self.next()?).to_digit(16)?);
-                char::from_u32((0..4).try_fold(0, digit)?)?
+                char::from_u32((0..4).try_fold(0, digit)?)
             }
-            _ => return None,
-        })
+            byte => escaped_by(byte),
+        }
     }
+}
+
+/// What a backslash and this one byte stand for.
+pub(super) fn escaped_by(byte: u8) -> Option<char> {
+    Some(match byte {
+        b'"' | b'\\' | b'/' => byte.into(),
+        b'b' => '\u{8}',
+        b'f' => '\u{c}',
+        b'n' => '\n',
+        b'r' => '\r',
+        b't' => '\t',
+        _ => return None,
+    })
 }
 
 /// An object of these fields; of equal names the last counts.
