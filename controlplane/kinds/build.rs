@@ -1,8 +1,11 @@
 //! Writes the descriptions of types and fields, which `k8s-openapi` has as three megabytes of code that
 //! builds schemas, as one text: definition, field and description, each ended by a zero byte.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 
+use flate2::Compression;
+use flate2::write::DeflateEncoder;
 use k8s_openapi::api::{
     admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
     coordination, core, discovery, events, flowcontrol, networking, node, policy, rbac, resource,
@@ -26,7 +29,9 @@ fn main() -> std::io::Result<()> {
         }
     }
     let directory = PathBuf::from(std::env::var_os("OUT_DIR").unwrap_or_default());
-    std::fs::write(directory.join("descriptions"), text)
+    let mut packed = DeflateEncoder::new(Vec::new(), Compression::best());
+    packed.write_all(text.as_bytes())?;
+    std::fs::write(directory.join("descriptions"), packed.finish()?)
 }
 
 /// The schemas of all served kinds and of the types that they contain.

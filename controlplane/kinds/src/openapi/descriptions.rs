@@ -5,12 +5,16 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use flate2::bufread::DeflateDecoder;
+
 /// Stands in for custom resources and lists, whose common fields have the same descriptions.
 const ANY_OBJECT: &str = "io.k8s.api.core.v1.Pod";
 
 /// By definition name and field; the type itself is under the empty field.
 static DESCRIPTIONS: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| {
-    let mut words = include_str!(concat!(env!("OUT_DIR"), "/descriptions")).split('\0');
+    let packed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions"));
+    let text = std::io::read_to_string(DeflateDecoder::new(packed)).expect("the build wrote it");
+    let mut words = text.leak().split('\0');
     let mut all: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     while let [Some(definition), Some(field), Some(text)] = [(); 3].map(|()| words.next()) {
         all.entry(definition).or_default().insert(field, text);
