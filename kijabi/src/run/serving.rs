@@ -61,6 +61,8 @@ const CONNECTIONS_MAX: usize = 256;
 /// A connection carries one request, which may take this long with its handshake and review.
 const CONNECTION_LIFE_MAX: Duration = Duration::from_secs(20);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const REVIEW_TRIES: u32 = 3;
+const REVIEW_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ServingFlags {
@@ -217,8 +219,19 @@ impl Server {
         )
     }
 
-    /// One SelfSubjectAccessReview with the caller's token both authenticates and authorizes.
+    /// A review changes nothing, so one that got no verdict is repeated.
     async fn authorize(&self, token: Option<&HeaderValue>, path: &str) -> Result<(), StatusCode> {
+        for _ in 1..REVIEW_TRIES {
+            match self.review(token, path).await {
+                Err(StatusCode::SERVICE_UNAVAILABLE) => tokio::time::sleep(REVIEW_RETRY).await,
+                verdict => return verdict,
+            }
+        }
+        self.review(token, path).await
+    }
+
+    /// One SelfSubjectAccessReview with the caller's token both authenticates and authorizes.
+    async fn review(&self, token: Option<&HeaderValue>, path: &str) -> Result<(), StatusCode> {
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"nonResourceAttributes": {"verb": "get", "path": path}}});
         let request = Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
@@ -235,7 +248,10 @@ impl Server {
             Err(kube::Error::Api(status)) if matches!(status.code, 401 | 403) => {
                 Err(StatusCode::UNAUTHORIZED)
             }
-            Err(_) => Err(StatusCode::SERVICE_UNAVAILABLE),
+            Err(error) => {
+                tracing::warn!(?error, "cannot review a request for metrics");
+                Err(StatusCode::SERVICE_UNAVAILABLE)
+            }
         }
     }
 }
