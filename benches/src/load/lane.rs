@@ -291,7 +291,8 @@ impl Lane {
         if let Some(until) = schedule.until.filter(|_| !over) {
             wake_at(until);
         }
-        if let Some(interval) = schedule.interval {
+        let takes_turns = self.turns.0 < self.turns.1;
+        if let Some(interval) = schedule.interval.filter(|_| takes_turns) {
             over = false;
             loop {
                 let due =
@@ -396,5 +397,32 @@ impl Lane {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::load::args::Common;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        common: Common,
+    }
+
+    #[test]
+    fn a_connection_without_clients_does_not_hold_up_the_end_of_an_open_loop() {
+        let dialer = Dialer::new(&Line::parse_from(["bench"]).common).unwrap();
+        let shared = Arc::new(Shared::new());
+        let mut lane = Lane::new(1, (1, 1), false, dialer, Vec::new(), shared.clone());
+        let until = clock::now();
+        let started = until - Duration::from_secs(1);
+        let (until, interval) = (Some(until), Some(0.01));
+        lane.schedule = Some(Schedule { started, measure_from: started, until, interval });
+        lane.send(&mut Connection::new("member:2379", false), &mut Vec::new());
+        assert_eq!(shared.quiet.load(Ordering::Relaxed), 1);
     }
 }
