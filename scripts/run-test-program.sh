@@ -1,16 +1,40 @@
 #!/usr/bin/env bash
-# Cargo runs each test program by this (`scripts/test.sh` says so): it prints how long it took, and runs
-# the end-to-end tests one after another, because each starts clusters and wants all cores.
+# Cargo runs each test program by this (`scripts/test.sh` says so): it prints how long it took, and decides
+# how many of its tests run at a time.
 set -uo pipefail
 program=$1
 arguments=("${@:2}")
-if [ "$(basename "$PWD")" = tests ]; then
-    # Each name is shown, because some take long.
-    arguments=(--test-threads=1)
-    for argument in "${@:2}"; do [ "$argument" = --quiet ] || arguments+=("$argument"); done
-fi
-"$program" "${arguments[@]}"
-code=$?
 name=$(basename "$program")
-echo "== $(basename "$PWD"), ${name%-*}: $SECONDS s"
+name="$(basename "$PWD"), ${name%-*}"
+
+# Each name is shown, because some take long.
+in_turn() {
+    local argument loud=()
+    for argument in "${arguments[@]}"; do [ "$argument" = --quiet ] || loud+=("$argument"); done
+    "$program" --test-threads=1 "${loud[@]}" "$@"
+}
+
+# These tests mostly wait, so one of the store runs beside one of a cluster. Those of `machines` bound how
+# long a failover takes, and run alone.
+end_to_end() {
+    local failed=0 report store
+    report=$(mktemp)
+    in_turn store_ bench:: >"$report" 2>&1 &
+    store=$!
+    in_turn --skip store_ --skip bench:: --skip machines:: || failed=1
+    wait "$store" || failed=1
+    cat "$report"
+    rm -f "$report"
+    in_turn machines:: || failed=1
+    return "$failed"
+}
+
+case $name in
+    "tests, it") end_to_end ;;
+    "apiserver, kijabi_apiserver") "$program" --test-threads=$((2 * $(nproc))) "${arguments[@]}" ;;
+    tests,*) in_turn ;;
+    *) "$program" "${arguments[@]}" ;;
+esac
+code=$?
+echo "== $name: $SECONDS s"
 exit $code

@@ -1,5 +1,5 @@
-//! End-to-end tests with stock clients. One program, so that it is linked once; its tests run one
-//! after another, because each starts clusters and wants all cores.
+//! End-to-end tests with stock clients. One program, so that it is linked once.
+//! `scripts/run-test-program.sh` says which of its tests may run at the same time.
 
 #![allow(clippy::unwrap_used, reason = "tests may")]
 
