@@ -16,7 +16,7 @@ use crate::vfs::{RealVfs, Vfs as _};
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 /// Why a data folder cannot be used.
@@ -59,7 +59,7 @@ impl DataDir {
             .open(path.join("LOCK"))
             .map_err(failed)?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
+            Ok(()) => Ok(Self { path: path.to_owned(), lock }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::Locked(path.to_owned())),
             Err(error) => Err(failed(error.into())),
         }
@@ -68,6 +68,13 @@ impl DataDir {
     /// The folder.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+impl Drop for DataDir {
+    /// Closing is not enough: a child that another thread is starting has the file open until its exec.
+    fn drop(&mut self) {
+        let _ = flock(&self.lock, FlockOperation::Unlock);
     }
 }
 
@@ -87,6 +94,16 @@ pub fn check_private(path: &Path) -> Result<(), DataDirError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_child_that_has_not_executed_yet_does_not_keep_the_lock() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("data");
+        let first = DataDir::open(&path).unwrap();
+        let _inherited = first.lock.try_clone().unwrap();
+        drop(first);
+        DataDir::open(&path).unwrap();
+    }
 
     #[test]
     fn a_folder_is_locked_once_and_free_again_afterwards() {
