@@ -98,4 +98,14 @@ mod tests {
         world.cordon("a");
         assert!(world.place(&wants("fifth", "slow")).is_err());
     }
+
+    #[test]
+    fn a_toleration_does_not_count_for_the_next_pod() {
+        let taints = json!({"taints": [{"key": "gpu", "effect": "NoSchedule"}]});
+        let mut world = World::of(&[node("a", taints)]);
+        let tolerant =
+            pod("tolerant", json!({"tolerations": [{"key": "gpu", "operator": "Exists"}]}));
+        assert!(world.place(&tolerant).is_ok());
+        assert!(world.place(&pod("plain", json!({}))).is_err());
+    }
 }
