@@ -42,7 +42,7 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     let filter = if filter.contains('=') {
         filter.to_owned()
     } else {
-        // No line of the program's own is below debug, and a release has none at all.
+        // The program has no trace lines, and a release build leaves out those of libraries.
         let filter = if filter.eq_ignore_ascii_case("trace") { "debug" } else { filter };
         format!("{filter}{quiet},{retries}=error")
     };
