@@ -145,6 +145,8 @@ pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
 /// Bytes of objects after which it writes at once.
 pub const HISTORY_BATCH_BYTES: usize = 256 << 10;
+/// Changes of keys for which it reads the states before together.
+pub const HISTORY_READ_AHEAD_MAX: usize = 128;
 /// How long the writes of a burst may stay in memory alone.
 pub const HISTORY_SETTLE_PERIOD: Duration = Duration::from_secs(3);
 /// How often it drops old changes and notes how far it is, in milliseconds.

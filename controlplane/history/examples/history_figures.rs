@@ -25,6 +25,10 @@ impl Content for Plain {
         Some(bytes)
     }
 
+    fn is_plain(&self, _: &ObjectId, _: &[u8]) -> bool {
+        true
+    }
+
     fn is_heartbeat(&self, _: &ObjectId, _: &[u8], _: &[u8]) -> bool {
         false
     }

@@ -1,13 +1,13 @@
 //! Records changes. What is stored depends on the changes alone, so every API server has the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::MutexGuard;
 use prost::Message;
 
-use crate::database::below;
+use crate::database::{below, in_order};
 use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
-use crate::stored::{Extent, FORMAT, Head, Record, Usage};
+use crate::stored::{Extent, FORMAT, Head, Indexed, Record, Usage};
 use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, keys};
 
 /// What a write batch takes for an entry beside its key and value, and some to spare.
@@ -31,8 +31,10 @@ pub struct Change<'a> {
 /// Changes that are written together or not at all.
 #[derive(Debug)]
 pub struct Batch<'a> {
-    history: &'a History,
+    pub(crate) history: &'a History,
     pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// What the database has, as far as it was read ahead.
+    pub(crate) known: HashMap<Vec<u8>, Option<Vec<u8>>>,
     namespaces: BTreeMap<String, Usage>,
     extent: Option<Extent>,
     /// Whose erased records must leave the files, too.
@@ -47,6 +49,7 @@ impl History {
             _writer: self.writer.lock(),
             history: self,
             pending: BTreeMap::new(),
+            known: HashMap::new(),
             namespaces: BTreeMap::new(),
             extent: None,
             erased: Vec::new(),
@@ -55,59 +58,64 @@ impl History {
 }
 
 impl Batch<'_> {
-    /// Notes what an object is like when the history begins; `None` if it does not exist.
+    /// Notes what an object is like when the history begins, which must be empty so far.
     pub fn baseline(&mut self, change: &Change<'_>) -> Result<(), Error> {
         let Position { time, revision } = change.at;
-        self.set_head(&change.id, change.object, Head { time, revision, ..Head::default() })
+        self.set_head(&change.id, None, change.object, Head { time, revision, ..Head::default() })
     }
 
     /// The time and revision of an object's latest change, if the object exists.
     pub fn latest(&self, id: &ObjectId) -> Result<Option<Position>, Error> {
-        let head = self.get::<Head>(&id.head())?;
-        Ok(head.map(|head| Position { time: head.time, revision: head.revision }))
+        Ok(self.state(id)?.map(|it| Position { time: it.head.time, revision: it.head.revision }))
     }
 
     /// Records a change, unless it changes nothing or is a heartbeat.
     pub fn record(&mut self, change: &Change<'_>) -> Result<(), Error> {
-        let (id, content) = (&change.id, &self.history.content);
-        let head = self.get::<Head>(&id.head())?;
+        let id = &change.id;
         let mut record = Record {
             author: change.author.map(|author| Author { time: 0, ..author.clone() }),
             missing_since: change.missing_since,
             ..Record::default()
         };
-        let Some(mut head) = head else {
+        let Some(latest) = self.state(id)? else {
             if change.object.is_none() {
                 return Ok(());
             }
             record.set_operation(Operation::Created);
-            let (Position { time, revision }, _) = self.add(id, change.at, &record);
-            return self.set_head(id, change.object, Head { time, revision, ..Head::default() });
+            let (Position { time, revision }, _) = self.add(id, change.at, &record, false);
+            let head = Head { time, revision, ..Head::default() };
+            return self.set_head(id, None, change.object, head);
         };
-        let mut before = content.open(id, std::mem::take(&mut head.object)).unwrap_or_default();
+        let (mut head, before) = (latest.head.without_object(), &latest.head.object[..]);
         record.revision_before = head.revision;
         let Some(after) = change.object else {
             record.set_operation(Operation::Deleted);
-            record.before = self.difference(id, &[], &before)?;
-            self.add(id, change.at, &record);
-            return self.set_head(id, None, head);
+            record.before = self.difference(id, &[], before)?;
+            self.add(id, change.at, &record, false);
+            return self.set_head(id, Some(&latest), None, head);
         };
         if head.revision == change.at.revision || !after.is_empty() && after == before {
             // It may have been written to be encrypted with another key.
-            return self.set_head(id, Some(after), head);
+            return self.set_head(id, Some(&latest), Some(after), head);
         }
-        if content.is_heartbeat(id, &before, after) {
+        if self.history.content.is_heartbeat(id, before, after) {
             return Ok(());
         }
         let is_over = self.refill(&mut head, change.at.time);
-        let freed = if is_over { self.merge(id, &mut head, &mut before, &mut record)? } else { 0 };
+        let merged = if is_over { self.merge(id, &mut head, before, &mut record)? } else { None };
+        let before = merged.as_deref().unwrap_or(before);
         record.is_relative = head.chain < CHAIN_MAX && !after.is_empty();
         record.before =
-            self.difference(id, if record.is_relative { after } else { &[] }, &before)?;
-        let (Position { time, revision }, bytes) = self.add(id, change.at, &record);
+            self.difference(id, if record.is_relative { after } else { &[] }, before)?;
+        // The record that was merged may have been the one that began a tail.
+        let tail = if is_over { None } else { latest.tail_to(after) };
+        let begins_tail = tail.is_some() && !latest.has_tail();
+        let (Position { time, revision }, bytes) = self.add(id, change.at, &record, begins_tail);
         let chain = if record.is_relative { head.chain + 1 } else { 0 };
-        let spent = (head.spent + bytes).saturating_sub(freed);
-        self.set_head(id, Some(after), Head { time, revision, chain, spent, object: Vec::new() })
+        let head = Head { time, revision, chain, spent: head.spent + bytes, object: Vec::new() };
+        let Some(object) = tail else { return self.set_head(id, Some(&latest), Some(after), head) };
+        self.put(id.tail(), Some(Head { object, ..head }.encode_to_vec()));
+        Ok(())
     }
 
     /// Gives an object back what time has earned it, and says whether it has still spent too much.
@@ -122,34 +130,36 @@ impl Batch<'_> {
         head.spent > burst
     }
 
-    /// Takes back the object's latest update, so that `record` stands for both. Returns its size.
+    /// Takes back the object's latest update, so that `record` stands for both. Returns the state
+    /// before that update.
     fn merge(
         &mut self,
         id: &ObjectId,
         head: &mut Head,
-        before: &mut Vec<u8>,
+        latest: &[u8],
         record: &mut Record,
-    ) -> Result<u64, Error> {
+    ) -> Result<Option<Vec<u8>>, Error> {
         let at = Position { time: head.time, revision: head.revision };
         let last = self.get::<Record>(&id.record(at))?;
         let Some(last) = last.filter(|last| last.operation() == Operation::Updated) else {
-            return Ok(0);
+            return Ok(None);
         };
-        *before = self.history.undo(id, before, &last)?;
+        let before = self.history.undo(id, latest, &last)?;
         record.revision_before = last.revision_before;
         record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };
         record.author = None;
         head.chain = if last.is_relative { head.chain.saturating_sub(1) } else { CHAIN_MAX };
         let bytes = size(id, &last);
         self.remove(id, at, bytes);
-        Ok(bytes)
+        head.spent = head.spent.saturating_sub(bytes);
+        Ok(Some(before))
     }
 
     /// Removes all records of an object, and leaves one that says so.
     pub fn erase(&mut self, change: &Change<'_>) -> Result<(), Error> {
         self.write()?;
         let (id, prefix) = (&change.id, change.id.prefix());
-        let mut cursor = self.history.db.raw_iterator();
+        let mut cursor = self.history.db.raw_iterator_opt(in_order());
         cursor.seek(&prefix);
         if below(&cursor, &prefix)?.is_none() {
             return Ok(());
@@ -162,9 +172,9 @@ impl Batch<'_> {
         }
         let author = change.author.map(|author| Author { time: 0, ..author.clone() });
         let operation = Operation::Erased.into();
-        self.add(id, change.at, &Record { operation, author, ..Record::default() });
+        self.add(id, change.at, &Record { operation, author, ..Record::default() }, false);
         self.erased.push(id.clone());
-        Ok(())
+        self.fold(id).map(drop)
     }
 
     /// Notes that everything up to `at` is recorded. The first call begins the history at `begins`.
@@ -195,6 +205,7 @@ impl Batch<'_> {
         let room = |(key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
             key.len() + value.as_ref().map_or(0, Vec::len) + ENTRY_BYTES
         };
+        self.known.clear();
         let mut batch =
             rocksdb::WriteBatch::with_capacity_bytes(self.pending.iter().map(room).sum());
         for (key, value) in std::mem::take(&mut self.pending) {
@@ -227,9 +238,22 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn get<T: Message + Default>(&self, key: &[u8]) -> Result<Option<T>, Error> {
-        let decoded = match self.pending.get(key) {
-            Some(pending) => pending.as_deref().map(T::decode),
+    /// Reads keys ahead, and says which are there.
+    pub(crate) fn read(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<bool>, Error> {
+        let values = self.history.db.multi_get(&keys).into_iter().collect::<Result<Vec<_>, _>>()?;
+        let found = values.iter().map(Option::is_some).collect();
+        self.known.extend(keys.into_iter().zip(values));
+        Ok(found)
+    }
+
+    /// `None` removes the key.
+    pub(crate) fn put(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.pending.insert(key, value);
+    }
+
+    pub(crate) fn get<T: Message + Default>(&self, key: &[u8]) -> Result<Option<T>, Error> {
+        let decoded = match self.pending.get(key).or_else(|| self.known.get(key)) {
+            Some(value) => value.as_deref().map(T::decode),
             None => self.history.db.get_pinned(key)?.as_deref().map(T::decode),
         };
         Ok(decoded.transpose()?)
@@ -247,19 +271,14 @@ impl Batch<'_> {
         self.history.content.seal(id, delta::make(base, state))
     }
 
-    fn set_head(&mut self, id: &ObjectId, state: Option<&[u8]>, head: Head) -> Result<(), Error> {
-        let object = match state {
-            Some([]) => Some(Vec::new()),
-            Some(state) => Some(self.history.content.seal(id, state.to_vec())?),
-            None => None,
-        };
-        self.pending
-            .insert(id.head(), object.map(|object| Head { object, ..head }.encode_to_vec()));
-        Ok(())
-    }
-
     /// Adds a record after all of its namespace; returns where, and its size.
-    fn add(&mut self, id: &ObjectId, at: Position, record: &Record) -> (Position, u64) {
+    fn add(
+        &mut self,
+        id: &ObjectId,
+        at: Position,
+        record: &Record,
+        begins_tail: bool,
+    ) -> (Position, u64) {
         let (bytes, usage) = (size(id, record), self.usage(&id.namespace));
         // After a restore, revisions may have gone back; then the time must go on.
         let is_behind = at.revision <= record.revision_before;
@@ -267,7 +286,7 @@ impl Batch<'_> {
         usage.bytes += bytes;
         let at = Position { time: usage.latest, ..at };
         self.pending.insert(id.record(at), Some(record.encode_to_vec()));
-        self.pending.insert(id.index(at), Some(bytes.encode_to_vec()));
+        self.pending.insert(id.index(at), Some(Indexed { bytes, begins_tail }.encode_to_vec()));
         (at, bytes)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BinaryHeap;
 
 use prost::Message as _;
 
-use crate::database::{Cursor, below};
+use crate::database::{Cursor, below, in_order};
 use crate::limits::{ANSWER_BYTES_MAX, SCANNED_CHANGES_MAX};
 use crate::stored::Record;
 use crate::{Author, Error, History, ObjectId, Operation, State, keys};
@@ -74,7 +74,7 @@ impl History {
         is_wanted: &mut dyn FnMut(&ObjectId) -> bool,
     ) -> Result<Changes, Error> {
         let snapshot = self.db.snapshot();
-        let (mut index, mut objects) = (snapshot.raw_iterator(), snapshot.raw_iterator());
+        let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(in_order()));
         let starts = match (&query.object, &query.namespace) {
             (Some(id), _) => vec![(id.namespace.clone(), id.prefix())],
             (None, Some(namespace)) => vec![(namespace.clone(), keys::index(namespace))],

@@ -11,7 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
-use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options};
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions,
+    SliceTransform,
+};
 
 use crate::limits::{BLOCK_CACHE_BYTES, BURST_BATCH_BYTES, BURST_LOGGED_BYTES, WRITE_BUFFER_BYTES};
 use crate::stored::{Extent, FORMAT, Usage};
@@ -131,7 +134,7 @@ impl History {
     pub fn clear(&self) -> Result<(), Error> {
         let _writer = self.writer.lock();
         *self.totals.write() = Totals::default();
-        let mut cursor = self.db.raw_iterator();
+        let mut cursor = self.db.raw_iterator_opt(in_order());
         cursor.seek_to_first();
         if cursor.valid() {
             let mut batch = rocksdb::WriteBatch::default();
@@ -160,7 +163,7 @@ impl Totals {
     pub(crate) fn read(db: &DB) -> Result<Self, Error> {
         let extent = db.get(keys::EXTENT)?.as_deref().map(Extent::read).transpose()?;
         let mut totals = Self { extent, ..Self::default() };
-        let mut cursor = db.raw_iterator();
+        let mut cursor = db.raw_iterator_opt(in_order());
         cursor.seek(keys::USAGES);
         while let Some((namespace, value)) = below(&cursor, keys::USAGES)? {
             let usage = Usage::decode(value)?;
@@ -184,25 +187,42 @@ pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<
     Ok(key.strip_prefix(prefix).map(|rest| (rest, value)))
 }
 
+/// For every cursor: the filters are of no use to it, and would hide keys.
+pub(crate) fn in_order() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_total_order_seek(true);
+    options
+}
+
 pub(crate) fn options() -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     // Neighbours are alike, so larger blocks compress much better.
     blocks.set_block_size(16 << 10);
-    blocks.set_bloom_filter(10.0, false);
-    // In parts, so that the memory does not grow with the history.
+    // So that the memory does not grow with the history, the index is in parts and the filters have only
+    // the keys of latest states. Each change asks the filter of each file; in parts that costs a third more.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
+    blocks.set_bloom_filter(10.0, false);
+    blocks.set_whole_key_filtering(false);
     blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
+    options.set_prefix_extractor(SliceTransform::create(
+        "latest",
+        |key| key,
+        Some(keys::is_latest),
+    ));
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(2);
+    options.set_memtable_prefix_bloom_ratio(0.01);
+    options.set_allow_concurrent_memtable_write(false);
     options.set_writable_file_max_buffer_size(256 << 10);
     // Each merge of these small files rewrites the latest states of all objects that have changed lately.
     options.set_level_zero_file_num_compaction_trigger(10);
+    options.set_compaction_readahead_size(128 << 10);
     options.set_target_file_size_base(16 << 20);
     options.set_max_bytes_for_level_base(16 << 20);
     options.set_max_open_files(128);

@@ -2,9 +2,9 @@
 
 use prost::Message as _;
 
-use crate::database::below;
-use crate::limits::DROPPED_RECORDS_MAX;
-use crate::stored::Usage;
+use crate::database::{below, in_order};
+use crate::limits::{DROPPED_RECORDS_MAX, FOLDED_BYTES_MAX};
+use crate::stored::{Indexed, Usage};
 use crate::{Error, History, ObjectId, Position, keys};
 
 impl History {
@@ -48,21 +48,24 @@ impl History {
     fn drop_oldest(&self, namespace: &str, horizon: u64, bytes: u64) -> Result<bool, Error> {
         let mut batch = self.batch();
         let prefix = keys::index(namespace);
-        let mut cursor = self.db.raw_iterator();
+        let mut cursor = self.db.raw_iterator_opt(in_order());
         // Past the tombstones of earlier rounds.
         let begins = Position { time: batch.usage(namespace).begins, revision: 0 };
         cursor.seek([&prefix[..], &begins.bytes()].concat());
-        let mut dropped = 0;
+        let (mut dropped, mut folded) = (0, 0);
         for _ in 0..DROPPED_RECORDS_MAX {
             let Some((rest, value)) = below(&cursor, &prefix)? else { break };
             let (id, at) = ObjectId::of_index(namespace, rest)?;
-            if at.time >= horizon || dropped >= bytes {
+            if at.time >= horizon || dropped >= bytes || folded >= FOLDED_BYTES_MAX {
                 break;
             }
-            let size = u64::decode(value)?;
-            batch.remove(&id, at, size);
+            let indexed = Indexed::decode(value)?;
+            batch.remove(&id, at, indexed.bytes);
+            if indexed.begins_tail {
+                folded += batch.fold(&id)?;
+            }
             batch.usage(namespace).begins = at.time;
-            dropped += size;
+            dropped += indexed.bytes;
             cursor.next();
         }
         if dropped > 0 {

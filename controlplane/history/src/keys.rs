@@ -5,7 +5,8 @@
 //! n namespace                                          Usage
 //! o resource 0 namespace 0 name 0 time revision        Record
 //! o resource 0 namespace 0 name 0 ff                   Head
-//! t namespace 0 time revision resource 0 name          the record's size: the index by time
+//! o resource 0 namespace 0 name 0 ff 01                Head: the tail
+//! t namespace 0 time revision resource 0 name          Indexed: the index by time
 //! ```
 
 use crate::{Error, Position};
@@ -13,6 +14,7 @@ use crate::{Error, Position};
 pub(crate) const EXTENT: &[u8] = b"e";
 pub(crate) const USAGES: &[u8] = b"n";
 pub(crate) const OBJECTS: &[u8] = b"o";
+const INDEX: &[u8] = b"t";
 const POSITION_BYTES: usize = 16;
 
 /// Which object. No part contains a zero byte.
@@ -42,6 +44,10 @@ impl ObjectId {
         self.key(b"\xff")
     }
 
+    pub(crate) fn tail(&self) -> Vec<u8> {
+        self.key(b"\xff\x01")
+    }
+
     /// The first key after all of this object's.
     pub(crate) fn end(&self) -> Vec<u8> {
         self.key(b"\xff\xff")
@@ -53,7 +59,7 @@ impl ObjectId {
 
     pub(crate) fn index(&self, at: Position) -> Vec<u8> {
         let (resource, name) = (self.resource.as_bytes(), self.name.as_bytes());
-        [&index(&self.namespace)[..], &at.bytes(), resource, b"\0", name].concat()
+        [INDEX, self.namespace.as_bytes(), b"\0", &at.bytes(), resource, b"\0", name].concat()
     }
 
     /// The object of a record's or a head's key, and the record's position.
@@ -85,6 +91,11 @@ impl Position {
     }
 }
 
+/// True of the keys of heads and tails, and of few others.
+pub(crate) fn is_latest(key: &[u8]) -> bool {
+    matches!(key, [.., 0, 0xff] | [.., 0, 0xff, 1])
+}
+
 /// What the keys of objects with these first parts of their id begin with.
 pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
     let mut key = Vec::with_capacity(parts.iter().map(|part| part.len() + 1).sum::<usize>() + 1);
@@ -98,7 +109,7 @@ pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
 
 /// What a namespace's keys in the index begin with.
 pub(crate) fn index(namespace: &str) -> Vec<u8> {
-    [b"t", namespace.as_bytes(), b"\0"].concat()
+    [INDEX, namespace.as_bytes(), b"\0"].concat()
 }
 
 pub(crate) fn usage(namespace: &str) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! The past of a cluster's objects: a local database of changes.
 //!
-//! Each object has a head, its latest state, and a record for each change that says how to get back to
-//! the state before. Old records can so be dropped without touching newer ones. Objects are opaque
+//! Each object has its latest state, and a record for each change that says how to get back to the
+//! state before. Old records can so be dropped without touching newer ones. Objects are opaque
 //! bytes here, and times are milliseconds since 1970. Every call may block on the disk.
 
 mod append;
@@ -11,6 +11,7 @@ pub mod delta;
 mod dump;
 mod expire;
 mod keys;
+mod latest;
 pub mod limits;
 mod past;
 mod stored;
@@ -31,6 +32,8 @@ pub trait Content: Send + Sync {
     fn seal(&self, id: &ObjectId, bytes: Vec<u8>) -> Result<Vec<u8>, Error>;
     /// The reverse; `None` if the key is gone.
     fn open(&self, id: &ObjectId, bytes: Vec<u8>) -> Option<Vec<u8>>;
+    /// Whether these stored bytes are not encrypted, and the object's next ones would not be.
+    fn is_plain(&self, id: &ObjectId, stored: &[u8]) -> bool;
     /// Whether two different states differ only by a heartbeat.
     fn is_heartbeat(&self, id: &ObjectId, before: &[u8], after: &[u8]) -> bool;
 }

@@ -2,6 +2,8 @@
 
 /// Differences in a row before a state is stored whole: the work of reading any one state.
 pub const CHAIN_MAX: u32 = 32;
+/// A tail is smaller than this part of its state; otherwise the state is written whole.
+pub const TAIL_SHARE: usize = 2;
 /// One object may use this part of the budget in a burst; then its changes are merged.
 pub const OBJECT_SHARE: u64 = 64;
 /// That burst, however small the budget is.
@@ -12,6 +14,8 @@ pub const OBJECT_BURSTS: u64 = 4;
 pub const GAPS_MAX: usize = 64;
 /// Records that one write drops.
 pub const DROPPED_RECORDS_MAX: usize = 1_000;
+/// Bytes of states that it writes whole in their place, after which it drops no more.
+pub const FOLDED_BYTES_MAX: usize = 1 << 20;
 /// Changes that one query looks at before it returns a position to continue from.
 pub const SCANNED_CHANGES_MAX: usize = 200_000;
 /// Bytes of objects after which a query of changes returns.

@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use crate::database::{Cursor, below};
+use crate::database::{Cursor, below, in_order};
 use crate::stored::{Head, Record};
 use crate::{Error, History, ObjectId, Operation, Position, delta, keys};
 
@@ -36,7 +36,7 @@ impl History {
         time: u64,
         visit: &mut dyn FnMut(Past) -> bool,
     ) -> Result<(), Error> {
-        let (prefix, mut cursor) = (keys::objects(parts), self.db.raw_iterator());
+        let (prefix, mut cursor) = (keys::objects(parts), self.db.raw_iterator_opt(in_order()));
         cursor.seek(after.map_or_else(|| prefix.clone(), |id| id.end().max(prefix.clone())));
         while let Some(key) = cursor.key().filter(|key| key.starts_with(&prefix)) {
             let (id, first) = ObjectId::of_key(key)?;
@@ -58,7 +58,7 @@ impl History {
 
     /// The objects that exist now, for which `is_wanted` holds.
     pub fn existing(&self, is_wanted: &dyn Fn(&ObjectId) -> bool) -> Result<Vec<ObjectId>, Error> {
-        let (mut found, mut cursor) = (Vec::new(), self.db.raw_iterator());
+        let (mut found, mut cursor) = (Vec::new(), self.db.raw_iterator_opt(in_order()));
         cursor.seek(keys::OBJECTS);
         while let Some(key) = cursor.key().filter(|key| key.starts_with(keys::OBJECTS)) {
             let (id, record) = ObjectId::of_key(key)?;
@@ -66,8 +66,8 @@ impl History {
                 cursor.seek(id.head());
                 continue;
             }
+            tail_after(&id, &mut cursor)?;
             found.extend(Some(id).filter(is_wanted));
-            cursor.next();
         }
         cursor.status()?;
         Ok(found)
@@ -83,8 +83,8 @@ impl History {
         let (prefix, mut chain, mut state) = (id.prefix(), Vec::<Record>::new(), None);
         while let Some((rest, value)) = below(cursor, &prefix)? {
             if Position::of_bytes(rest).is_none() {
-                let Head { revision, object, .. } = Head::decode(value)?;
-                let object = self.content.open(id, object).unwrap_or_default();
+                let (head, tail) = (Head::decode(value)?, tail_after(id, cursor)?);
+                let Head { revision, object, .. } = self.latest(id, head, tail)?.head;
                 state = Some(State { revision, object });
                 break;
             }
@@ -123,4 +123,13 @@ impl History {
         let difference = self.content.open(id, record.before.clone());
         difference.map_or(Ok(Vec::new()), |difference| delta::apply(base, &difference))
     }
+}
+
+/// Moves from an object's head to the next object, and returns the tail between.
+fn tail_after(id: &ObjectId, cursor: &mut Cursor<'_>) -> Result<Option<Head>, Error> {
+    cursor.next();
+    let Some((_, value)) = below(cursor, &id.tail())? else { return Ok(None) };
+    let tail = Head::decode(value)?;
+    cursor.next();
+    Ok(Some(tail))
 }

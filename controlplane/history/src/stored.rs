@@ -2,8 +2,8 @@
 
 use prost::{Enumeration, Message};
 
-/// The format of the database and of its dumps.
-pub(crate) const FORMAT: u32 = 1;
+/// The format of the database and of its dumps. Format 1 is the same without tails.
+pub(crate) const FORMAT: u32 = 2;
 
 /// Who asked for a change, and when.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -80,7 +80,7 @@ pub(crate) struct Usage {
     pub(crate) latest: u64,
 }
 
-/// The latest state of an object that exists.
+/// A whole state of an object that exists; the latest, unless it has a tail. That is the same message.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Head {
     #[prost(uint64, tag = "1")]
@@ -93,9 +93,26 @@ pub(crate) struct Head {
     /// Bytes of its burst that the object has used, as of `time`.
     #[prost(uint64, tag = "4")]
     pub(crate) spent: u64,
-    /// Sealed; empty if the content is not kept.
+    /// Sealed; empty if the content is not kept. In a tail, the difference from the head.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) object: Vec<u8>,
+}
+
+impl Head {
+    pub(crate) fn without_object(&self) -> Self {
+        Self { object: Vec::new(), ..*self }
+    }
+}
+
+/// What the index has of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Indexed {
+    /// What it counts against the budget.
+    #[prost(uint64, tag = "1")]
+    pub(crate) bytes: u64,
+    /// Whether the object's head was left at the state before this change.
+    #[prost(bool, tag = "2")]
+    pub(crate) begins_tail: bool,
 }
 
 /// One change.

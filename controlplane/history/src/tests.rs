@@ -23,6 +23,10 @@ impl Content for Flipping {
         self.seal(id, bytes).ok()
     }
 
+    fn is_plain(&self, id: &ObjectId, _: &[u8]) -> bool {
+        id.resource != "sealed"
+    }
+
     fn is_heartbeat(&self, _: &ObjectId, _: &[u8], after: &[u8]) -> bool {
         after == b"beat"
     }
@@ -75,6 +79,25 @@ fn listed(history: &History, object: Option<&ObjectId>) -> Vec<Found> {
     all
 }
 
+/// A state that is mostly the same as others of its `sort`, and unlike the rest.
+fn long(sort: u8, own: &str) -> String {
+    let word = |n: u64| (n + u64::from(sort) * 100).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string();
+    (1..30).map(word).collect::<String>() + own
+}
+
+/// Whether any key that the database has now holds the text.
+fn is_stored(history: &History, text: &str) -> bool {
+    let mut all = history
+        .db
+        .iterator_opt(rocksdb::IteratorMode::Start, database::in_order())
+        .map(Result::unwrap);
+    all.any(|(_, value)| value.windows(text.len()).any(|window| window == text.as_bytes()))
+}
+
+fn has_tail(history: &History, id: &ObjectId) -> bool {
+    history.db.get(id.tail()).unwrap().is_some()
+}
+
 fn on_disk(directory: &Path, text: &str) -> bool {
     std::fs::read_dir(directory.join("db")).unwrap().any(|entry| {
         let bytes = std::fs::read(entry.unwrap().path()).unwrap_or_default();
@@ -83,21 +106,27 @@ fn on_disk(directory: &Path, text: &str) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn every_state_and_change_is_read_back(steps in vec((0..2_usize, 0..2_usize, 0..60_u8), 1..300)) {
+    fn every_state_and_change_is_read_back(
+        resource in "sealed|maps",
+        steps in vec((0..2_usize, 0..2_usize, 0..60_u8), 1..300),
+    ) {
         let directory = tempfile::tempdir().unwrap();
         let history = open(directory.path(), ROOMY);
         let (mut states, mut changes) = (vec![BTreeMap::new()], Vec::new());
         let mut batch = history.batch();
         for (time, (namespace, name, what)) in (1..).zip(steps) {
-            let id = id("sealed", ["", "n"][namespace], ["a", "a-1"][name]);
+            let id = id(&resource, ["", "n"][namespace], ["a", "a-1"][name]);
             let mut now = states.last().unwrap().clone();
-            let object = (what > 0).then(|| format!("{{{}: {time}}}", "x".repeat(what.into())));
+            let object = (what > 0).then(|| long(what / 40, &format!("{}{time}", "x".repeat(what.into()))));
             let before = match &object {
                 Some(object) => now.insert(id.clone(), object.clone()),
                 None => now.remove(&id),
             };
+            if what % 3 == 0 {
+                batch.read_ahead([&id]).unwrap();
+            }
             batch.record(&change(&id, time, object.as_deref())).unwrap();
             if what % 5 == 0 {
                 batch.commit().unwrap();
@@ -108,12 +137,12 @@ proptest! {
         }
         batch.commit().unwrap();
         for (time, state) in (0..).zip(&states) {
-            prop_assert_eq!(&at(&history, "sealed", time), state);
+            prop_assert_eq!(&at(&history, &resource, time), state);
         }
         let text = |state: Option<State>| state.map(|it| String::from_utf8(it.object).unwrap());
         let plain = |one: Found| (one.id, one.at.time, text(one.before), text(one.after));
         prop_assert_eq!(&listed(&history, None).into_iter().map(plain).collect::<Vec<_>>(), &changes);
-        let one = id("sealed", "n", "a");
+        let one = id(&resource, "n", "a");
         changes.retain(|change| change.0 == one);
         let own: Vec<_> = listed(&history, Some(&one)).into_iter().map(plain).collect();
         prop_assert_eq!(own, changes);
@@ -201,6 +230,77 @@ fn what_is_sealed_or_erased_is_not_in_the_files() {
 }
 
 #[test]
+fn only_a_small_change_of_what_is_not_sealed_leaves_the_head_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), ROOMY);
+    let (plain, sealed) = (id("maps", "n", "a"), id("sealed", "n", "a"));
+    let steps = [(0, false), (0, true), (0, true), (1, false), (1, true)];
+    for (time, (sort, is_small)) in (1..).zip(steps) {
+        let head = history.db.get(plain.head()).unwrap();
+        for id in [&plain, &sealed] {
+            put(&history, id, time, Some(&long(sort, &time.to_string())));
+        }
+        assert_eq!(history.db.get(plain.head()).unwrap() == head, is_small, "{time}");
+        assert_eq!([&plain, &sealed].map(|id| has_tail(&history, id)), [is_small, false]);
+    }
+    put(&history, &plain, 9, None);
+    assert!(!has_tail(&history, &plain));
+}
+
+#[test]
+fn an_earlier_state_leaves_the_head_when_it_is_erased_expires_or_is_merged() {
+    let erase = |history: &History, id: &ObjectId| {
+        let mut batch = history.batch();
+        batch.erase(&change(id, 5, None)).unwrap();
+        batch.commit().unwrap();
+    };
+    let expire = |history: &History, _: &ObjectId| history.expire(31 * DAY).unwrap();
+    let flood = |history: &History, id: &ObjectId| {
+        (3..999).for_each(|time| put(history, id, time, Some(&long(0, &time.to_string()))));
+        put(history, id, 999, Some(&long(0, "clean")));
+        assert!(!has_tail(history, id));
+        history.expire(31 * DAY).unwrap();
+    };
+    for end in [erase as fn(&History, &ObjectId), expire, flood] {
+        let directory = tempfile::tempdir().unwrap();
+        let history = open(directory.path(), Settings { budget: 100_000, ..ROOMY });
+        let map = id("maps", "n", "a");
+        put(&history, &map, 1, Some(&long(0, "Wx9-leaked")));
+        put(&history, &map, 2, Some(&long(0, "clean")));
+        assert!(has_tail(&history, &map) && is_stored(&history, "Wx9-leaked"));
+        end(&history, &map);
+        assert!(!is_stored(&history, "Wx9-leaked"));
+        assert_eq!(at(&history, "maps", 31 * DAY)[&map], long(0, "clean"));
+    }
+}
+
+#[test]
+fn a_history_of_format_1_is_read_and_goes_on() {
+    let directory = tempfile::tempdir().unwrap();
+    let (history, map) = (open(directory.path(), ROOMY), id("maps", "n", "a"));
+    let (first, second) = (long(0, "first"), long(0, "second"));
+    let place = Position { time: 1, revision: 1 };
+    let mut head = b"\x08\x01\x10\x01".to_vec();
+    prost::encoding::string::encode(5, &first, &mut head);
+    for (key, value) in [
+        (keys::EXTENT.to_vec(), &b"\x08\x01\x18\x01\x20\x01"[..]),
+        (keys::usage("n"), b"\x08\x37\x18\x01"),
+        (map.record(place), b"\x08\x01"),
+        (map.head(), &head),
+        (map.index(place), b"\x08\x37"),
+    ] {
+        history.db.put(key, value).unwrap();
+    }
+    drop(history);
+    let history = open(directory.path(), ROOMY);
+    put(&history, &map, 20 * DAY, Some(&second));
+    assert_eq!([1, 20 * DAY].map(|time| at(&history, "maps", time)[&map].clone()), [first, second]);
+    history.expire(31 * DAY).unwrap();
+    assert_eq!(listed(&history, None).len(), 1);
+    assert_eq!(history.totals.read().extent.as_ref().unwrap().format, 2);
+}
+
+#[test]
 fn a_dump_replaces_a_history_whole_or_not_at_all() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (source, target) = (open(from.path(), ROOMY), open(to.path(), ROOMY));
@@ -232,7 +332,7 @@ fn a_newer_format_is_refused() {
         .put(keys::EXTENT, prost::Message::encode_to_vec(&newer))
         .unwrap();
     let opened = History::open(directory.path(), ROOMY, Box::new(Flipping));
-    assert!(matches!(opened, Err(Error::TooNew(2))));
+    assert!(matches!(opened, Err(Error::TooNew(3))));
 }
 
 #[test]

@@ -57,6 +57,10 @@ impl Content for AsStored {
         self.runtime.block_on(self.client.open(|| key_of(id), bytes))
     }
 
+    fn is_plain(&self, id: &ObjectId, stored: &[u8]) -> bool {
+        self.client.is_plain(|| key_of(id), stored)
+    }
+
     fn is_heartbeat(&self, id: &ObjectId, before: &[u8], after: &[u8]) -> bool {
         id.resource == NODES
             && without_heartbeat(before)

@@ -1,5 +1,6 @@
 //! Follows every change of the store and records it. A failure stops the history alone, until it passes.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
@@ -15,7 +16,8 @@ use super::content::{AsStored, id_of, kept};
 use super::{Peers, Progress, Recording, relist};
 use crate::limits::{
     EVENT_TTL_SECONDS, HISTORY_BATCH_BYTES, HISTORY_CLOCK_SKEW_MS, HISTORY_FREE_BYTES_MIN,
-    HISTORY_LINGER, HISTORY_RETRY_PERIOD, HISTORY_SETTLE_PERIOD, HISTORY_UPKEEP_MS,
+    HISTORY_LINGER, HISTORY_READ_AHEAD_MAX, HISTORY_RETRY_PERIOD, HISTORY_SETTLE_PERIOD,
+    HISTORY_UPKEEP_MS,
 };
 use crate::storage::{AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError};
 
@@ -144,6 +146,7 @@ impl Recorder {
     ) -> Result<std::convert::Infallible, Failure> {
         let (client, range) = (&self.recording.client, KeyRange::all());
         let feed = Feed::open_lingering(client, &range, Revision(from), HISTORY_LINGER).await?;
+        let feed = feed.without_copies();
         feed.request_progress();
         self.advance(from);
         // As a stream, so that a wait that is given up loses nothing.
@@ -225,6 +228,7 @@ fn write(
     is_upkeep: bool,
 ) -> Result<(), kijabi_history::Error> {
     let mut batch = history.batch();
+    let (mut parts, mut ids) = (changes.chunks(HISTORY_READ_AHEAD_MAX), VecDeque::new());
     for together in changes.chunk_by(|one, other| one.revision == other.revision) {
         let note = together.iter().find(|change| change.key == AUTHOR_KEY);
         let author = note.and_then(|note| Author::decode(&note.now.as_ref()?.value[..]).ok());
@@ -232,8 +236,13 @@ fn write(
         let latest = end.time + HISTORY_CLOCK_SKEW_MS;
         let time = author.as_ref().map_or(end.time, |author| author.time.min(latest));
         for change in together {
+            if ids.is_empty() {
+                ids.extend(parts.next().into_iter().flatten().map(|change| id_of(&change.key)));
+                batch.read_ahead(ids.iter().flatten())?;
+            }
+            let id = ids.pop_front().flatten();
             let at = Position { time, revision: change.revision.0 };
-            record(&mut batch, change, at, author.as_ref())?;
+            record(&mut batch, change, id, at, author.as_ref())?;
         }
     }
     batch.advance(end, end.time, None);
@@ -250,6 +259,7 @@ fn write(
 fn record(
     batch: &mut Batch<'_>,
     KeyEvent { key, now, .. }: &KeyEvent,
+    id: Option<ObjectId>,
     mut at: Position,
     author: Option<&Author>,
 ) -> Result<(), kijabi_history::Error> {
@@ -257,7 +267,7 @@ fn record(
     if let Some(id) = value.and_then(|value| erased(key, value)) {
         return batch.erase(&Change { id, at, author, ..Change::default() });
     }
-    let Some(id) = id_of(key) else { return Ok(()) };
+    let Some(id) = id else { return Ok(()) };
     // The store gives no time for an expiry; this one is the same at every server.
     if id.resource == "events"
         && value.is_none()

@@ -150,7 +150,14 @@ impl Client {
     /// What the store says of a key, as it was before it was encrypted.
     pub(super) fn record(&self, kv: KeyValue) -> Record {
         // Slices of the whole response are copied: one small object must not keep a page alive.
-        let (key, value) = (self.inner(&kv.key), Bytes::copy_from_slice(&kv.value));
+        let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
+        self.passing_record(KeyValue { key, value, ..kv })
+    }
+
+    /// The same for one that is not kept.
+    pub(super) fn passing_record(&self, kv: KeyValue) -> Record {
+        let (key, value) =
+            (if self.root.is_some() { self.inner(&kv.key) } else { kv.key }, kv.value);
         let opened = self.encryption.as_ref().and_then(|one| one.open(&key, &value));
         let (value, is_stale) = opened.map_or((value, false), |one| (one.value, one.is_stale));
         Record { key, value, revision: Revision(kv.mod_revision), lease: kv.lease, is_stale }
@@ -168,7 +175,13 @@ impl Client {
         }
     }
 
-    /// The reverse, for a value that is kept elsewhere; `None` if no provider can read it.
+    /// Whether `value` is not encrypted, and nothing at `key` would be.
+    pub(crate) fn is_plain(&self, key: impl FnOnce() -> Bytes, value: &[u8]) -> bool {
+        !value.starts_with(encryption::PREFIX)
+            && self.encryption.as_ref().is_none_or(|encryption| !encryption.seals(&key()))
+    }
+
+    /// The reverse of [`Client::seal`], for a value that is kept elsewhere; `None` if no provider can read it.
     pub(crate) async fn open(
         &self,
         key: impl FnOnce() -> Bytes,

@@ -12,7 +12,7 @@ use kijabi_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_client::WatchClient, watch_request,
 };
-use kijabi_proto::mvccpb::{Event, event::EventType};
+use kijabi_proto::mvccpb::{Event, KeyValue, event::EventType};
 use kijabi_store_client::Link;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,6 +48,7 @@ pub struct Feed {
     requests: mpsc::Sender<WatchRequest>,
     responses: tonic::Streaming<WatchResponse>,
     client: Client,
+    record: fn(&Client, KeyValue) -> Record,
     /// Changes of a revision whose other fragments are still to come.
     partial: Vec<KeyEvent>,
 }
@@ -93,7 +94,13 @@ impl Feed {
             watches.max_decoding_message_size(STORE_RESPONSE_BYTES_MAX).watch(request).await
         };
         let responses = client.members.call(send).await?;
-        Ok(Self { requests, responses, client: client.clone(), partial: Vec::new() })
+        let (client, record) = (client.clone(), Client::record);
+        Ok(Self { requests, responses, client, record, partial: Vec::new() })
+    }
+
+    /// For a reader that keeps no change: they are slices of the store's responses, not copies.
+    pub(crate) fn without_copies(self) -> Self {
+        Self { record: Client::passing_record, ..self }
     }
 
     /// Asks the store to say how far this watch is complete.
@@ -125,8 +132,9 @@ impl Feed {
 
     /// The revisions that are whole with this response, if any is.
     fn take(&mut self, response: WatchResponse) -> Result<Option<FeedItem>, StoreError> {
+        self.partial.reserve(response.events.len());
         for event in response.events {
-            self.partial.push(change(&self.client, event)?);
+            self.partial.push(self.change(event)?);
         }
         let Some(last) = self.partial.last().map(|last| last.revision) else {
             let revision = Revision(response.header.as_ref().map_or(0, |header| header.revision));
@@ -137,10 +145,22 @@ impl Feed {
         } else {
             self.partial.len()
         };
-        let changes: Vec<KeyEvent> = self.partial.drain(..whole).collect();
+        let rest = self.partial.split_off(whole);
+        let changes = std::mem::replace(&mut self.partial, rest);
         // The header of a response with events may already be ahead of them; they end it.
         let revision = changes.last().map(|last| last.revision);
         Ok(revision.map(|revision| FeedItem { changes, revision }))
+    }
+
+    fn change(&self, event: Event) -> Result<KeyEvent, StoreError> {
+        let removed = event.r#type() == EventType::Delete;
+        let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
+        let revision = Revision(kv.mod_revision);
+        if removed {
+            return Ok(KeyEvent { revision, key: self.client.inner(&kv.key), now: None });
+        }
+        let now = (self.record)(&self.client, kv);
+        Ok(KeyEvent { revision, key: now.key.clone(), now: Some(now) })
     }
 }
 
@@ -149,15 +169,4 @@ fn canceled(response: &WatchResponse) -> StoreError {
         return StoreError::Compacted;
     }
     StoreError::Other(format!("the watch was cancelled: {}", response.cancel_reason))
-}
-
-fn change(client: &Client, event: Event) -> Result<KeyEvent, StoreError> {
-    let removed = event.r#type() == EventType::Delete;
-    let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
-    let revision = Revision(kv.mod_revision);
-    if removed {
-        return Ok(KeyEvent { revision, key: client.inner(&kv.key), now: None });
-    }
-    let now = client.record(kv);
-    Ok(KeyEvent { revision, key: now.key.clone(), now: Some(now) })
 }

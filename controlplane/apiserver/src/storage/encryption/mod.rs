@@ -157,6 +157,13 @@ impl Encryption {
         Ok([&prefix[..], &sealed].concat())
     }
 
+    /// Whether a value at `key` is encrypted when it is written.
+    pub(super) fn seals(&self, key: &[u8]) -> bool {
+        let rules = self.rules.read();
+        let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
+        provider.is_some_and(|provider| !matches!(provider.key, Key::Nothing))
+    }
+
     /// Asks plugins for what is needed to read encrypted values, each behind its key.
     pub(super) async fn learn(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         let rules = self.rules.read().clone();

@@ -1,0 +1,104 @@
+//! An object's latest state: its head, which is a whole state, and perhaps a tail that leads on from it.
+//!
+//! Most changes are small. Writing the whole state for each would fill the write buffers, and every
+//! flush and compaction would compress it again.
+
+use prost::Message as _;
+
+use crate::limits::TAIL_SHARE;
+use crate::stored::Head;
+use crate::{Batch, Error, History, ObjectId, delta};
+
+/// An object as the history has it last.
+#[derive(Debug)]
+pub(crate) struct Latest {
+    /// With the state itself, unsealed; that is empty if it is not known.
+    pub(crate) head: Head,
+    /// The stored head's earlier state, if there is a tail.
+    base: Option<Vec<u8>>,
+    /// What is encrypted gets no tail: its head would outlast the key.
+    is_plain: bool,
+}
+
+impl Latest {
+    pub(crate) fn has_tail(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// The tail that leads to `state`, unless the whole state is to be written.
+    pub(crate) fn tail_to(&self, state: &[u8]) -> Option<Vec<u8>> {
+        let base = self.base.as_ref().unwrap_or(&self.head.object);
+        let tail = self.is_plain.then(|| delta::make(base, state))?;
+        (tail.len() < state.len() / TAIL_SHARE).then_some(tail)
+    }
+}
+
+impl History {
+    /// What a stored head and its tail stand for.
+    pub(crate) fn latest(
+        &self,
+        id: &ObjectId,
+        mut head: Head,
+        tail: Option<Head>,
+    ) -> Result<Latest, Error> {
+        let is_plain = self.content.is_plain(id, &head.object);
+        if let Some(mut tail) = tail {
+            tail.object = delta::apply(&head.object, &tail.object)?;
+            return Ok(Latest { head: tail, base: Some(head.object), is_plain });
+        }
+        if !is_plain {
+            head.object = self.content.open(id, head.object).unwrap_or_default();
+        }
+        Ok(Latest { head, base: None, is_plain })
+    }
+}
+
+impl Batch<'_> {
+    /// Reads the latest states of the objects that change next, which costs less together. They stay
+    /// in memory until the next call.
+    pub fn read_ahead<'a>(
+        &mut self,
+        ids: impl IntoIterator<Item = &'a ObjectId>,
+    ) -> Result<(), Error> {
+        self.known.clear();
+        let ids: Vec<_> = ids.into_iter().collect();
+        let exist = self.read(ids.iter().map(|id| id.head()).collect())?;
+        let existing = ids.iter().zip(exist).filter(|(_, exists)| *exists);
+        self.read(existing.map(|(id, _)| id.tail()).collect()).map(drop)
+    }
+
+    /// `None` if the object does not exist.
+    pub(crate) fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
+        let Some(head) = self.get(&id.head())? else { return Ok(None) };
+        self.history.latest(id, head, self.get(&id.tail())?).map(Some)
+    }
+
+    /// Writes `state` whole, in place of `latest`; `None` for an object that is gone.
+    pub(crate) fn set_head(
+        &mut self,
+        id: &ObjectId,
+        latest: Option<&Latest>,
+        state: Option<&[u8]>,
+        head: Head,
+    ) -> Result<(), Error> {
+        let object = match state {
+            Some([]) => Some(Vec::new()),
+            Some(state) => Some(self.history.content.seal(id, state.to_vec())?),
+            None => None,
+        };
+        self.put(id.head(), object.map(|object| Head { object, ..head }.encode_to_vec()));
+        if latest.is_some_and(Latest::has_tail) {
+            self.put(id.tail(), None);
+        }
+        Ok(())
+    }
+
+    /// Takes an object's tail into its head, so that no earlier state is left in that. Returns the
+    /// bytes that are written.
+    pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
+        let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
+        let state = &latest.head.object;
+        self.set_head(id, Some(&latest), Some(state), latest.head.without_object())?;
+        Ok(state.len())
+    }
+}
