@@ -23,6 +23,7 @@ use crate::run::roles;
 
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();
+    kijabi_allocator::use_few_arenas();
     kijabi_allocator::use_built_in_name_services();
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();

@@ -6,7 +6,7 @@
 
 mod recent;
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -18,8 +18,7 @@ use self::recent::Class;
 /// mimalloc aligns a block of at least this size to it.
 const NATURAL_ALIGNMENT: usize = 16;
 
-/// mimalloc behind each thread's recently freed blocks, and by its plain calls wherever they align
-/// enough. [`MiMalloc`] always asks for an alignment, which is slower and rounds large blocks up.
+/// mimalloc behind each thread's recently freed blocks, and the C library for large blocks.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -28,55 +27,69 @@ pub struct Allocator;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// The class of a block that a thread may keep when it is freed.
-#[inline]
-fn class_of(size: usize, alignment: usize) -> Option<Class> {
-    (alignment <= NATURAL_ALIGNMENT && size <= recent::BLOCK_BYTES_MAX).then(|| Class::of(size))
+/// Where a block comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Recent(Class),
+    /// mimalloc would keep pages for each of many sizes and each thread, although most large blocks
+    /// are buffers that last a moment. The C library joins them when they are freed.
+    System,
+    Aligned,
 }
 
-#[allow(
-    unsafe_code,
-    reason = "a block's layout tells its class; all else is mimalloc's, whose `free` takes any block"
-)]
+impl Source {
+    #[inline]
+    fn of(size: usize, alignment: usize) -> Self {
+        if alignment > NATURAL_ALIGNMENT {
+            Self::Aligned
+        } else if size <= recent::BLOCK_BYTES_MAX {
+            Self::Recent(Class::of(size))
+        } else {
+            Self::System
+        }
+    }
+}
+
+#[allow(unsafe_code, reason = "a block's layout tells where it came from")]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match class_of(layout.size(), layout.align()) {
-            Some(class) => recent::take(class),
-            None if layout.align() <= NATURAL_ALIGNMENT => unsafe {
-                libmimalloc_sys::mi_malloc(layout.size()).cast()
-            },
-            None => unsafe { MiMalloc.alloc(layout) },
+        match Source::of(layout.size(), layout.align()) {
+            Source::Recent(class) => recent::take(class),
+            Source::System => unsafe { System.alloc(layout) },
+            Source::Aligned => unsafe { MiMalloc.alloc(layout) },
         }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let Some(class) = class_of(layout.size(), layout.align()) else {
-            return unsafe { MiMalloc.alloc_zeroed(layout) };
-        };
-        let block = recent::take(class);
-        if !block.is_null() {
-            unsafe { block.write_bytes(0, layout.size()) };
+        match Source::of(layout.size(), layout.align()) {
+            Source::Recent(class) => {
+                let block = recent::take(class);
+                if !block.is_null() {
+                    unsafe { block.write_bytes(0, layout.size()) };
+                }
+                block
+            }
+            Source::System => unsafe { System.alloc_zeroed(layout) },
+            Source::Aligned => unsafe { MiMalloc.alloc_zeroed(layout) },
         }
-        block
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match class_of(layout.size(), layout.align()) {
-            Some(class) => unsafe { recent::put(block, class) },
-            None => unsafe { MiMalloc.dealloc(block, layout) },
+        match Source::of(layout.size(), layout.align()) {
+            Source::Recent(class) => unsafe { recent::put(block, class) },
+            Source::System => unsafe { System.dealloc(block, layout) },
+            Source::Aligned => unsafe { MiMalloc.dealloc(block, layout) },
         }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match (class_of(layout.size(), layout.align()), class_of(size, layout.align())) {
-            (None, None) if layout.align() <= NATURAL_ALIGNMENT => unsafe {
-                libmimalloc_sys::mi_realloc(block.cast(), size).cast()
-            },
-            (None, None) => unsafe { MiMalloc.realloc(block, layout, size) },
+        match (Source::of(layout.size(), layout.align()), Source::of(size, layout.align())) {
+            (Source::System, Source::System) => unsafe { System.realloc(block, layout, size) },
+            (Source::Aligned, _) => unsafe { MiMalloc.realloc(block, layout, size) },
             (from, to) if from == to => block,
             _ => unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
@@ -122,6 +135,41 @@ pub fn give_back() {
     unsafe {
         libmimalloc_sys::mi_collect(true);
     }
+    #[cfg(target_env = "gnu")]
+    trim_arenas(now);
+}
+
+/// The same for glibc, whose arenas all threads share.
+#[cfg(target_env = "gnu")]
+#[allow(unsafe_code, reason = "a C function that only takes a number")]
+fn trim_arenas(now: Instant) {
+    unsafe extern "C" {
+        safe fn malloc_trim(keep: usize) -> std::ffi::c_int;
+    }
+    static TRIMMED: std::sync::Mutex<Option<Instant>> = std::sync::Mutex::new(None);
+    if let Ok(mut last) = TRIMMED.try_lock()
+        && last.is_none_or(|last| now - last >= INTERVAL)
+    {
+        *last = Some(now);
+        malloc_trim(0);
+    }
+}
+
+/// Gives glibc one arena for each core instead of eight, unless `MALLOC_ARENA_MAX` says otherwise: each
+/// keeps what was freed in it. Call it before a second thread starts.
+pub fn use_few_arenas() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code, reason = "a C function that only takes numbers")]
+    if std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        use std::ffi::c_int;
+
+        const M_ARENA_MAX: c_int = -8;
+        unsafe extern "C" {
+            safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
+        }
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        mallopt(M_ARENA_MAX, c_int::try_from(cores).unwrap_or(c_int::MAX));
+    }
 }
 
 /// Makes a statically linked glibc look host names up in `/etc/hosts` and DNS only. It would load the
@@ -148,14 +196,16 @@ mod tests {
     fn a_block_keeps_its_bytes_at_every_size_and_a_reused_one_is_zeroed() {
         keep_recent();
         let layout = |size| Layout::from_size_align(size, 1).unwrap();
-        let sizes = [1, 16, 17, 129, 160, 5_000, 32_768, 32_769, 100_000];
+        let sizes = [1, 16, 17, 129, 160, 5_000, 8_192, 8_193, 300_000];
         for (from, to) in sizes.into_iter().flat_map(|from| sizes.map(|to| (from, to))) {
             unsafe {
                 let block = Allocator.alloc_zeroed(layout(from));
                 assert!(std::slice::from_raw_parts(block, from).iter().all(|byte| *byte == 0));
                 block.write_bytes(7, from);
                 let block = Allocator.realloc(block, layout(from), to);
-                assert!(libmimalloc_sys::mi_usable_size(block.cast()) >= to);
+                let is_small = libmimalloc_sys::mi_is_in_heap_region(block.cast());
+                assert_eq!(is_small, to <= recent::BLOCK_BYTES_MAX);
+                assert!(!is_small || libmimalloc_sys::mi_usable_size(block.cast()) >= to);
                 let kept = std::slice::from_raw_parts(block, from.min(to));
                 assert!(kept.iter().all(|byte| *byte == 7), "{from} to {to}");
                 Allocator.dealloc(block, layout(to));

@@ -9,9 +9,11 @@ use std::cell::Cell;
 use std::ptr::null_mut;
 
 /// The largest block that is kept.
-pub(crate) const BLOCK_BYTES_MAX: usize = 32 << 10;
-/// What a thread keeps at most; beyond that it frees all.
+pub(crate) const BLOCK_BYTES_MAX: usize = 8 << 10;
+/// What a thread keeps at most.
 const KEPT_BYTES_MAX: usize = 512 << 10;
+/// Larger blocks are freed first when that is reached: these make up the trees of requests.
+const HOT_BYTES_MAX: usize = 768;
 /// Sizes up to this are rounded to 16 bytes, larger ones to a quarter of a power of two: mimalloc's own
 /// classes, so the rounding costs no memory.
 const LINEAR_BYTES_MAX: usize = 128;
@@ -85,13 +87,31 @@ pub(crate) unsafe fn put(block: *mut u8, class: Class) {
     });
 }
 
-/// Starts afresh, or sizes that are no longer asked for would take up the room for good.
+/// Makes room; if need be it starts afresh, or sizes that are no longer asked for would stay for good.
 #[inline(never)]
 unsafe fn overflow(block: *mut u8) {
     unsafe { libmimalloc_sys::mi_free(block.cast()) };
-    if is_on() {
+    if is_on() && free_above(HOT_BYTES_MAX) < KEPT_BYTES_MAX / 8 {
         reset(true);
     }
+}
+
+/// Frees the kept blocks that are larger than `bytes`, and returns the room that there is then.
+fn free_above(bytes: usize) -> usize {
+    RECENT.with(|recent| {
+        let larger =
+            |class: &Class| (class.bytes < BLOCK_BYTES_MAX).then(|| Class::of(class.bytes + 1));
+        for class in std::iter::successors(Some(Class::of(bytes + 1)), larger) {
+            let mut block = recent.heads[class.index].replace(null_mut());
+            while !block.is_null() {
+                let next = unsafe { block.cast::<*mut u8>().read() };
+                unsafe { libmimalloc_sys::mi_free(block.cast()) };
+                recent.room.set(recent.room.get() + class.bytes);
+                block = next;
+            }
+        }
+        recent.room.get()
+    })
 }
 
 /// Whether this thread keeps blocks.
@@ -101,15 +121,8 @@ pub(crate) fn is_on() -> bool {
 
 /// Frees what this thread has kept, and says whether it keeps blocks from now on.
 pub(crate) fn reset(is_on: bool) {
+    free_above(0);
     RECENT.with(|recent| {
-        for head in &recent.heads {
-            let mut block = head.replace(null_mut());
-            while !block.is_null() {
-                let next = unsafe { block.cast::<*mut u8>().read() };
-                unsafe { libmimalloc_sys::mi_free(block.cast()) };
-                block = next;
-            }
-        }
         recent.room.set(if is_on { KEPT_BYTES_MAX } else { 0 });
         recent.is_on.set(is_on);
     });
@@ -146,6 +159,20 @@ mod tests {
             }
             before = class;
         }
+    }
+
+    #[test]
+    fn large_blocks_make_room_before_small_ones() {
+        let (small, large) = (Class::of(HOT_BYTES_MAX), Class::of(4_000));
+        let (hot, cold): (_, Vec<_>) = (take(small), (0..500).map(|_| take(large)).collect());
+        reset(true);
+        unsafe { put(hot, small) };
+        for block in cold {
+            unsafe { put(block, large) };
+        }
+        assert_eq!(kept_bytes() + RECENT.with(|recent| recent.room.get()), KEPT_BYTES_MAX);
+        assert_eq!(RECENT.with(|recent| recent.heads[small.index].get()), hot);
+        reset(false);
     }
 
     #[test]
