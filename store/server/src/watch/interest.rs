@@ -29,12 +29,25 @@ type ByEnd = HashMap<Option<Box<[u8]>>, Watching>;
 pub(super) struct Interest {
     keys: HashMap<Box<[u8]>, Watching>,
     /// By the length of the prefix.
-    prefixes: BTreeMap<usize, HashMap<Box<[u8]>, Watching>>,
+    prefixes: BTreeMap<usize, Prefixes>,
     /// By the first key, then by the end.
     ranges: BTreeMap<Box<[u8]>, ByEnd>,
     pass: u64,
     /// Those who were told and are still to be woken.
     pub(super) asleep: Vec<Arc<Stream>>,
+}
+
+/// The watched prefixes of one length.
+#[derive(Debug, Default)]
+struct Prefixes {
+    watching: HashMap<Box<[u8]>, Watching>,
+    /// The bits of all that were added. Nearly all end with a slash, so most keys need no hash.
+    endings: u128,
+}
+
+/// A bit for the last byte of a prefix.
+fn ending(prefix: &[u8]) -> u128 {
+    1 << (prefix.last().copied().unwrap_or_default() % 128)
 }
 
 /// A range of keys as it is looked up.
@@ -137,7 +150,9 @@ impl Interest {
         let watching = match wanted {
             Wanted::Key(key) => self.keys.entry(key).or_default(),
             Wanted::Prefix(prefix) => {
-                self.prefixes.entry(prefix.len()).or_default().entry(prefix).or_default()
+                let prefixes = self.prefixes.entry(prefix.len()).or_default();
+                prefixes.endings |= ending(&prefix);
+                prefixes.watching.entry(prefix).or_default()
             }
             Wanted::Range(from, to) => self.ranges.entry(from).or_default().entry(to).or_default(),
         };
@@ -150,8 +165,8 @@ impl Interest {
             Wanted::Key(key) => remove(&mut self.keys, key, id),
             Wanted::Prefix(prefix) => {
                 if let Some(prefixes) = self.prefixes.get_mut(&prefix.len()) {
-                    remove(prefixes, prefix, id);
-                    if prefixes.is_empty() {
+                    remove(&mut prefixes.watching, prefix, id);
+                    if prefixes.watching.is_empty() {
                         self.prefixes.remove(&prefix.len());
                     }
                 }
@@ -181,7 +196,9 @@ impl Interest {
         }
         for (length, prefixes) in &mut self.prefixes {
             let Some(prefix) = key.get(..*length) else { break };
-            if let Some(watching) = prefixes.get_mut(prefix) {
+            if prefixes.endings & ending(prefix) != 0
+                && let Some(watching) = prefixes.watching.get_mut(prefix)
+            {
                 watching.tell(pass, revision, asleep);
             }
         }
