@@ -15,6 +15,14 @@ pub use crate::kinds::served::KINDS;
 pub struct Catalogue {
     kinds: Vec<KindRef>,
     places: BTreeMap<(&'static str, &'static str, &'static str), usize>,
+    by_resource: BTreeMap<Resource<'static>, usize>,
+}
+
+/// Plural, version and group in an order that mostly compares numbers: each request looks one up.
+type Resource<'a> = (usize, &'a str, &'a str, Option<&'a str>);
+
+fn resource<'a>(group: &'a str, version: &'a str, plural: &'a str) -> Resource<'a> {
+    (plural.len(), plural, version, Some(group).filter(|group| !group.is_empty()))
 }
 
 impl Default for Catalogue {
@@ -36,13 +44,15 @@ impl Catalogue {
             let groups = a.group.cmp(b.group);
             groups.then(by_priority(a.version, b.version)).then(a.plural.cmp(b.plural))
         });
-        let mut all = Self { kinds: Vec::new(), places: BTreeMap::new() };
+        let (kinds, places, by_resource) = Default::default();
+        let mut all = Self { kinds, places, by_resource };
         let is_enabled = |kind: &&Kind| !disabled.iter().any(|off| std::ptr::eq(*off, *kind));
         let own = KINDS.iter().filter(is_enabled).map(KindRef::BuiltIn);
         for kind in own.chain(custom.into_iter().map(KindRef::Custom)) {
             let place = (kind.group, kind.version, kind.plural);
             if let std::collections::btree_map::Entry::Vacant(vacant) = all.places.entry(place) {
                 vacant.insert(all.kinds.len());
+                all.by_resource.insert(resource(place.0, place.1, place.2), all.kinds.len());
                 all.kinds.push(kind);
             }
         }
@@ -56,7 +66,7 @@ impl Catalogue {
 
     /// The kind of a resource.
     pub fn lookup(&self, group: &str, version: &str, plural: &str) -> Option<&KindRef> {
-        self.places.get(&(group, version, plural)).and_then(|at| self.kinds.get(*at))
+        self.by_resource.get(&resource(group, version, plural)).and_then(|at| self.kinds.get(*at))
     }
 
     /// The kinds of a group, by version and resource name.
@@ -87,12 +97,12 @@ impl Catalogue {
 
 /// The built-in entry of a resource.
 pub fn lookup(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|one| one.group == group && one.version == version && one.plural == plural)
+    KINDS.iter().find(|one| one.plural == plural && one.version == version && one.group == group)
 }
 
 /// The built-in entry of a kind.
 pub fn by_kind(group: &str, version: &str, kind: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|one| one.group == group && one.version == version && one.kind == kind)
+    KINDS.iter().find(|one| one.kind == kind && one.version == version && one.group == group)
 }
 
 impl Kind {

@@ -87,7 +87,7 @@ impl Link {
         if let Some(sender) = kept.as_ref().filter(|sender| !sender.is_closed()) {
             return Ok(sender.clone());
         }
-        let stream = self.0.route.clone().dial().await?;
+        let stream = Box::pin(self.0.route.clone().dial()).await?;
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

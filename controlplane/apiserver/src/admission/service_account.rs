@@ -189,7 +189,7 @@ fn token_volume(name: &str) -> Value {
 fn push(object: &mut Value, field: &str, item: Value) {
     match object.get_mut(field).and_then(Value::as_array_mut) {
         Some(list) => list.push(item),
-        None => object[field] = json!([item]),
+        None => object[field] = Value::Array(vec![item]),
     }
 }
 

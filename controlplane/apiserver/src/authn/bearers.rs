@@ -53,7 +53,7 @@ impl Bearers {
         let of_others = match self.of_file.user(token) {
             Some(user) => user,
             None => match self.issuers.iter().find(|one| one.is_issuer_of(token)) {
-                Some(issuer) => match issuer.authenticate(token).await {
+                Some(issuer) => match Box::pin(issuer.authenticate(token)).await {
                     Ok(user) => user,
                     Err(why) => {
                         tracing::info!(why, "unable to authenticate the request");

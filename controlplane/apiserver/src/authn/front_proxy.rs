@@ -73,8 +73,10 @@ impl RequestHeaders {
             .keys()
             .filter(|name| {
                 let is_own = |one: &String| name.as_str().eq_ignore_ascii_case(one);
-                let is_extra =
-                    |prefix: &String| name.as_str().starts_with(&prefix.to_ascii_lowercase());
+                let is_extra = |prefix: &String| {
+                    let start = name.as_str().get(..prefix.len());
+                    start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+                };
                 own.into_iter().flatten().any(is_own)
                     || self.extra_prefix.iter().any(is_extra)
                     || name.as_str().starts_with("x-remote-")

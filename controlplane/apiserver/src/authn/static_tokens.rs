@@ -53,6 +53,9 @@ impl StaticTokens {
 
     /// Whose token this is.
     pub(super) fn user(&self, token: &str) -> Option<User> {
+        if self.0.is_empty() {
+            return None;
+        }
         // How long comparing digests takes tells nothing of a token.
         let print = print(token);
         self.0.iter().find(|(known, _)| *known == print).map(|(_, user)| user.clone())

@@ -309,7 +309,7 @@ impl Registry {
     fn kind_named(group: &str, plural: &str) -> Result<&'static Kind, ApiError> {
         KINDS
             .iter()
-            .find(|kind| kind.group == group && kind.plural == plural && is_stored(kind))
+            .find(|kind| kind.plural == plural && kind.group == group && is_stored(kind))
             .ok_or_else(ApiError::unknown_resource)
     }
 }

@@ -48,6 +48,11 @@ struct Task<P> {
 }
 
 impl<P> Source<P> {
+    /// Whether there is known to be no binding, as in most clusters.
+    fn is_unused(&self) -> bool {
+        self.bindings.all().is_some_and(|bindings| bindings.is_empty())
+    }
+
     /// All policies and bindings, once the store has said which there are.
     async fn all(&self) -> Result<(Arc<[Arc<Policy<P>>]>, Arc<[Arc<Binding>]>), ApiError> {
         if self.policies.all().is_none() {

@@ -234,7 +234,7 @@ impl Plugin for Mutating {
         attributes: &'a Attributes<'a>,
         object: &'a mut Value,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        if attributes.kind.group == GROUP {
+        if self.0.is_unused() || attributes.kind.group == GROUP {
             return Box::pin(std::future::ready(Ok(())));
         }
         Box::pin(self.mutate(attributes, object))

@@ -153,7 +153,7 @@ impl Plugin for Validating {
         attributes: &'a Attributes<'a>,
         object: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        if attributes.kind.group == GROUP {
+        if self.0.is_unused() || attributes.kind.group == GROUP {
             return Box::pin(std::future::ready(Ok(())));
         }
         Box::pin(self.check(attributes, object.unwrap_or(&Value::Null)))

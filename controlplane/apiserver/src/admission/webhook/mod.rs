@@ -91,6 +91,11 @@ impl Webhooks {
         Ok(self.configurations.hooks().unwrap_or_default())
     }
 
+    /// Whether there is known to be no webhook, as in most clusters.
+    fn is_unused(&self) -> bool {
+        self.configurations.hooks().is_some_and(|hooks| hooks.is_empty())
+    }
+
     async fn mutate(
         &self,
         attributes: &Attributes<'_>,
@@ -361,7 +366,7 @@ impl Plugin for Webhooks {
         attributes: &'a Attributes<'a>,
         object: &'a mut Value,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        if self.is_mutating {
+        if self.is_mutating && !self.is_unused() {
             return Box::pin(self.mutate(attributes, object));
         }
         Box::pin(std::future::ready(Ok(())))
@@ -372,7 +377,7 @@ impl Plugin for Webhooks {
         attributes: &'a Attributes<'a>,
         object: Option<&'a Value>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        if self.is_mutating {
+        if self.is_mutating || self.is_unused() {
             return Box::pin(std::future::ready(Ok(())));
         }
         Box::pin(self.check(attributes, object.unwrap_or(&Value::Null)))

@@ -123,19 +123,19 @@ impl Strategy for Pod {
     }
 
     fn selectable_field(&self, object: &Value, field: &str) -> Option<String> {
-        let (spec, status) = (object.get_or_null("spec"), object.get_or_null("status"));
+        let (spec, status) = (|| object.get_or_null("spec"), || object.get_or_null("status"));
         let text = match field {
-            "spec.nodeName" | "spec.host" => spec.text("nodeName"),
-            "spec.restartPolicy" => spec.text("restartPolicy"),
-            "spec.schedulerName" => spec.text("schedulerName"),
-            "spec.serviceAccountName" => spec.text("serviceAccountName"),
-            "spec.hostNetwork" => return Some(spec.flag("hostNetwork").to_string()),
-            "status.phase" => status.text("phase"),
-            "status.podIP" | "status.podIPs" => match status.list("podIPs").first() {
+            "spec.nodeName" | "spec.host" => spec().text("nodeName"),
+            "spec.restartPolicy" => spec().text("restartPolicy"),
+            "spec.schedulerName" => spec().text("schedulerName"),
+            "spec.serviceAccountName" => spec().text("serviceAccountName"),
+            "spec.hostNetwork" => return Some(spec().flag("hostNetwork").to_string()),
+            "status.phase" => status().text("phase"),
+            "status.podIP" | "status.podIPs" => match status().list("podIPs").first() {
                 Some(first) => first.text("ip"),
-                None => status.text("podIP"),
+                None => status().text("podIP"),
             },
-            "status.nominatedNodeName" => status.text("nominatedNodeName"),
+            "status.nominatedNodeName" => status().text("nominatedNodeName"),
             _ => return None,
         };
         Some(text.into())
