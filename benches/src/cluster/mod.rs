@@ -1,7 +1,7 @@
 //! `kijabi bench cluster`: rolls out one Deployment on hollow nodes and measures it.
 //!
-//! Without `--kubeconfig`, every role runs as a child process, so that CPU and memory can be
-//! attributed to it. All other figures come from the Kubernetes API and work on any cluster.
+//! By default every role runs as a child process, so that CPU and memory can be attributed to it. All
+//! other figures come from the Kubernetes API and work on any cluster.
 
 mod network;
 mod observe;
@@ -72,6 +72,9 @@ pub struct Options {
     /// The kijabi program that runs the roles; this one if not given.
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Run the control plane in one process, as `kijabi up` and a master do, instead of one for each role.
+    #[arg(long, conflicts_with = "kubeconfig")]
+    one_process: bool,
     /// Take turns with Kubernetes: a directory with etcd, kube-apiserver, kube-scheduler and
     /// kube-controller-manager.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["kubeconfig", "data_dir"])]
@@ -139,6 +142,7 @@ async fn run_once(
         let kubeconfig = match (&options.kubeconfig, peer) {
             (Some(path), _) => path.clone(),
             (None, Some(programs)) => roles.start_kubernetes(programs).await?,
+            (None, None) if options.one_process => roles.start_together().await?,
             (None, None) => roles.start_control_plane().await?,
         };
         measure(options, common, roles, name, &kubeconfig).await

@@ -111,6 +111,26 @@ impl Roles {
         Ok(admin)
     }
 
+    /// The same in one process. That has a node of its own, a hollow one that gets no pod.
+    pub(super) async fn start_together(&self) -> anyhow::Result<PathBuf> {
+        let [port] = free_ports()?;
+        self.start(
+            "up",
+            &[
+                "--data-dir=.",
+                "--hollow=1",
+                "--ingress-ports=none",
+                "--bind-address=127.0.0.1",
+                &format!("--secure-port={port}"),
+                &format!("--cluster-cidr={CLUSTER_CIDR}"),
+            ],
+        )?;
+        self.wait_for_file("admin.conf").await;
+        let admin = self.wait_for_api(port).await?;
+        Self::wait_for_leaders(&admin).await?;
+        Ok(admin)
+    }
+
     /// Writes the kubeconfigs and waits until the API server is ready. Returns the administrator's.
     pub(super) async fn wait_for_api(&self, port: u16) -> anyhow::Result<PathBuf> {
         self.kubeconfig("scheduler.conf", port, "system:kube-scheduler", None)?;

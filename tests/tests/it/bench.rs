@@ -59,3 +59,17 @@ fn a_cluster_benchmark_binds_each_pod_once_and_accounts_for_every_role() {
     assert_eq!(names, ["store", "apiserver", "scheduler", "controller-manager", "agent", "bench"]);
     assert!(roles.iter().all(|role| role["peak_mib"].as_u64() > Some(0)), "{report}");
 }
+
+#[test]
+fn a_cluster_benchmark_can_run_the_control_plane_in_one_process() {
+    let output = Command::new(process::kijabi())
+        .args(["bench", "cluster", "--one-process", "--nodes=2", "--pods=6", "--json"])
+        .args(["--idle=100ms", "--warm-up=0s", "--timeout=2m"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["requests"]["post pods/binding 201"], 6, "{report}");
+    let names = report["roles"].as_array().unwrap().iter().map(|role| &role["role"]);
+    assert_eq!(names.collect::<Vec<_>>(), ["up", "agent", "bench"]);
+}
