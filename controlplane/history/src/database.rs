@@ -220,8 +220,8 @@ pub(crate) fn options() -> Options {
     options.set_memtable_prefix_bloom_ratio(0.01);
     options.set_allow_concurrent_memtable_write(false);
     options.set_writable_file_max_buffer_size(256 << 10);
-    // Each merge of these small files rewrites the latest states of all objects that have changed lately.
-    options.set_level_zero_file_num_compaction_trigger(10);
+    // Each merge of these small files rewrites a whole level. With 16, a list of 1,000 nearly takes 200 ms.
+    options.set_level_zero_file_num_compaction_trigger(12);
     options.set_compaction_readahead_size(128 << 10);
     options.set_target_file_size_base(16 << 20);
     options.set_max_bytes_for_level_base(16 << 20);
