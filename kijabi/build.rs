@@ -1,19 +1,23 @@
-//! Asks the linker for a smaller program in optimised builds, as far as it and the C library can.
+//! Asks the linker for a smaller and faster program in optimised builds, as far as it and the C library can.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// One copy of identical functions (lld, gold); a packed table of relocations (glibc 2.36).
 const WANTED: [&str; 2] = ["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
+/// Puts the functions that run together next to each other (lld).
+const CODE_ORDER: &str = "code-order.ld";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-changed={CODE_ORDER}");
     let variable = |name| std::env::var(name).unwrap_or_default();
     if variable("PROFILE") != "release" || variable("HOST") != variable("TARGET") {
         return;
     }
     let flags = variable("CARGO_ENCODED_RUSTFLAGS");
-    for argument in WANTED {
+    let order = format!("-T{}/{CODE_ORDER}", variable("CARGO_MANIFEST_DIR"));
+    for argument in WANTED.into_iter().chain([order.as_str()]) {
         if works(&variable("RUSTC"), &flags, Path::new(&variable("OUT_DIR")), argument) {
             println!("cargo::rustc-link-arg-bins={argument}");
         }
