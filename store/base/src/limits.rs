@@ -92,6 +92,8 @@ pub const PROPOSAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
 pub const READ_BARRIER_WAITERS_MAX: usize = 65_536;
 /// Bytes of recent Raft entries kept in memory; older ones are read from the log's files.
 pub const LOG_CACHE_BYTES_MAX: usize = 4 << 20;
+/// The part of that which applied entries may take in a member that sends them to nobody.
+pub const LOG_CACHE_APPLIED_SHARE: usize = 16;
 /// Size of one file of the Raft log.
 pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
 /// Largest frame of the Raft log; a longer length in a file is corruption.

@@ -101,7 +101,12 @@ impl State {
 
     /// Writes a batch, whole.
     pub fn write(&self, batch: &StateBatch) -> Result<(), StateError> {
-        let mut writes = WriteBatch::default();
+        const AROUND_BYTES: usize = 32;
+        let room = |op: &StateOp| match op {
+            StateOp::Put { key, value, .. } => key.len() + value.len() + AROUND_BYTES,
+            StateOp::Delete { key, .. } => key.len() + AROUND_BYTES,
+        };
+        let mut writes = WriteBatch::with_capacity_bytes(batch.ops.iter().map(room).sum());
         for op in &batch.ops {
             match op {
                 StateOp::Put { table: Table::Key, key, value } => {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kijabi_base::limits::LOG_CACHE_APPLIED_SHARE;
 
 use super::error::WalError;
 use super::segment::{HardState, Segment};
@@ -166,7 +167,16 @@ impl Memory {
 
     /// Drops cached data from the front while there is too much of it.
     pub(crate) fn evict(&mut self) {
-        while self.cached_bytes > self.cache_bytes_max {
+        self.evict_down_to(self.cache_bytes_max, u64::MAX);
+    }
+
+    /// Keeps less of the entries before `index`: they are seldom read again.
+    pub(crate) fn evict_before(&mut self, index: u64) {
+        self.evict_down_to(self.cache_bytes_max / LOG_CACHE_APPLIED_SHARE, index);
+    }
+
+    fn evict_down_to(&mut self, bytes: usize, before: u64) {
+        while self.cached_bytes > bytes && self.first + (self.cached_from as u64) < before {
             match self.slots.get_mut(self.cached_from) {
                 Some(slot) if slot.place.is_some() => {
                     self.cached_bytes -= slot.data.take().map_or(0, |data| data.len());

@@ -240,6 +240,15 @@ impl Wal {
         Ok(())
     }
 
+    /// Says that the entries before `index` have been read for applying. Only followers would want
+    /// them again.
+    pub fn applied_before(&self, index: u64) {
+        let mut inner = self.0.shared.inner.lock();
+        if !inner.replicates {
+            inner.memory.evict_before(index);
+        }
+    }
+
     /// Drops from memory what was there at the last call already.
     pub fn forget_old(&self) {
         let forgotten = self.0.shared.inner.lock().memory.forget_old();

@@ -86,6 +86,20 @@ fn old_entries_are_read_from_the_files() {
 }
 
 #[test]
+fn applied_entries_stay_in_memory_only_for_followers() {
+    let wal = open(&SimVfs::default()).unwrap();
+    let entries: Vec<_> = (0..3).map(|index| entry(1, index, &"x".repeat(50))).collect();
+    append(&wal, entries.clone()).unwrap();
+    let cached = || [0, 1, 2].map(|at| wal.read_cached(at..at + 1, usize::MAX).is_some());
+    for (replicates, expected) in [(true, [true; 3]), (false, [false, false, true])] {
+        wal.set_replicates(replicates);
+        wal.applied_before(2);
+        assert_eq!(cached(), expected);
+    }
+    assert_eq!(all(&wal), entries);
+}
+
+#[test]
 fn entries_are_readable_before_they_are_durable() {
     let wal = open(&SimVfs::default()).unwrap();
     let _writes = wal.append(vec![entry(1, 0, "a")], Box::new(|_| {})).unwrap();

@@ -115,7 +115,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, READ_BYTES_MAX).await
     }
 
-    /// In pieces, so that a long catch-up does not hold the whole log in memory.
+    /// For applying. In pieces, so that a long catch-up does not hold the whole log in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -129,6 +129,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 let piece = log.read(rest.clone(), READ_BYTES_MAX).await?;
                 let Some(last) = piece.last() else { return Ok(None) };
                 let next = last.log_id.index + 1..rest.end;
+                log.wal.applied_before(next.start);
                 let piece = futures::stream::iter(piece.into_iter().map(Ok));
                 io::Result::Ok(Some((piece, (log, next))))
             },
