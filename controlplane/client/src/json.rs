@@ -2,6 +2,8 @@
 //!
 //! serde_json's `RawValue` is not used for this: with its feature, a user's object that has a key named
 //! like its private marker would be read as another one, everywhere in the program.
+//!
+//! Of a part that is an object or an array only the end is found. Whoever decodes it finds its errors.
 
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Deserializer, Error, Result, Value};
@@ -18,6 +20,19 @@ pub fn members(object: &str) -> Result<Vec<(&str, &str)>> {
 /// The value of one of [`members`]; `null` if it is not there.
 pub fn member<'a>(members: &[(&str, &'a str)], name: &str) -> &'a str {
     members.iter().find(|(key, _)| *key == name).map_or("null", |(_, value)| value)
+}
+
+/// Decodes an object's `metadata`, and reads nothing of what follows that.
+pub fn metadata<T: DeserializeOwned>(object: &str) -> Result<T> {
+    let mut rest = after(object, '{')?;
+    loop {
+        let (name, value) = first_value(rest)?;
+        let (value, others) = first_value(after(value, ':')?)?;
+        if name == r#""metadata""# {
+            return kijabi_codec::decode(value);
+        }
+        rest = after(others, ',').map_err(|_| Error::missing_field("metadata"))?;
+    }
 }
 
 /// The items of an array; `null` has none.
@@ -57,9 +72,37 @@ fn after(text: &str, mark: char) -> Result<&str> {
 /// The value that a text begins with, and the rest.
 fn first_value(text: &str) -> Result<(&str, &str)> {
     let text = text.trim_ascii_start();
+    if text.starts_with(['{', '[']) {
+        let parts = nested_bytes(text).and_then(|end| text.split_at_checked(end));
+        return parts.ok_or_else(|| Error::custom("an object or an array does not end"));
+    }
     let mut values = Deserializer::from_str(text).into_iter::<IgnoredAny>();
     values.next().ok_or_else(|| Error::custom("expected a value"))??;
     Ok(text.split_at(values.byte_offset()))
+}
+
+/// The length of the object or array that a text begins with. Strings and brackets take no branch: the
+/// processor could not predict it.
+fn nested_bytes(text: &str) -> Option<usize> {
+    static STEPS: [isize; 256] = {
+        let mut steps = [0; 256];
+        (steps[b'{' as usize], steps[b'[' as usize]) = (1, 1);
+        (steps[b'}' as usize], steps[b']' as usize]) = (-1, -1);
+        steps
+    };
+    // `outside` has all bits set outside of strings, and none within.
+    let (mut bytes, mut depth, mut outside) = (text.bytes(), 0_isize, -1_isize);
+    loop {
+        let byte = bytes.next()?;
+        if byte == b'\\' {
+            bytes.next();
+        }
+        outside ^= isize::from(byte == b'"').wrapping_neg();
+        depth = depth.wrapping_add(STEPS[usize::from(byte)] & outside);
+        if depth == 0 {
+            return Some(text.len() - bytes.len());
+        }
+    }
 }
 
 #[cfg(test)]
@@ -73,6 +116,21 @@ mod tests {
         assert_eq!(items(member(&found, "a")).unwrap(), ["1", r#"{"b":"]\"}"}"#]);
         assert!(items(member(&found, "none")).unwrap().is_empty());
         assert!(members("{}").unwrap().is_empty());
+    }
+
+    #[test]
+    fn brackets_and_escapes_within_strings_end_nothing() {
+        for inner in [r#"["\\"]"#, r#"["\\\"]"]"#, r#"{"}":"{","é\u005d":[[],{}]}"#, r#"[""]"#] {
+            assert_eq!(items(&format!("[{inner},{inner}]")).unwrap(), [inner, inner]);
+        }
+    }
+
+    #[test]
+    fn metadata_is_found_wherever_it_stands() {
+        let name = |text| metadata::<Value>(text).map(|found| found["name"].clone());
+        assert_eq!(name(r#"{"metadata":{"name":"a"},"spec":"#).unwrap(), "a");
+        assert_eq!(name(r#"{"spec":{"metadata":1}, "metadata" : {"name":"b"}}"#).unwrap(), "b");
+        assert!(name(r#"{"spec":{"metadata":{}}}"#).is_err() && name("{}").is_err());
     }
 
     #[test]

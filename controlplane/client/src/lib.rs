@@ -10,6 +10,7 @@ pub mod declared_features;
 pub mod election;
 pub mod errors;
 pub mod events;
+mod interner;
 pub mod json;
 pub mod limits;
 pub mod metrics;

@@ -35,3 +35,5 @@ pub const EVENT_SIMILAR_MAX: usize = 10;
 pub const EVENT_SIMILAR_WINDOW: Duration = Duration::from_secs(600);
 /// A repeated events.k8s.io event joins the series of the first one for so long.
 pub const EVENT_SERIES_WINDOW: Duration = Duration::from_secs(360);
+/// Different lists of containers, and of tolerations, that the next pod's view can share.
+pub(crate) const INTERNED_MAX: usize = 16;

@@ -4,6 +4,7 @@
 //! serialised, so that nobody writes one back over the pod; it is changed by patches.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
     Affinity, ContainerPort, ContainerStateTerminated, EphemeralVolumeSource,
@@ -12,9 +13,16 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::interner::Interner;
+use crate::pods::shrink;
 use crate::resource_claims::{self, ClaimName};
+
+/// The pods of one owner have the same of these.
+static CONTAINERS: Mutex<Interner<[Container]>> = Mutex::new(Interner::new());
+static TOLERATIONS: Mutex<Interner<[Toleration]>> = Mutex::new(Interner::new());
 
 /// A pod, as far as controllers read it.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -42,9 +50,9 @@ pub struct Spec {
     pub resources: Option<Box<ResourceRequirements>>,
     pub resource_claims: Option<Vec<PodResourceClaim>>,
     #[serde(default)]
-    pub containers: Vec<Container>,
+    pub containers: Arc<[Container]>,
     pub init_containers: Option<Vec<Container>>,
-    pub tolerations: Option<Vec<Toleration>>,
+    pub tolerations: Option<Arc<[Toleration]>>,
     /// Only those that are claims.
     #[serde(default, deserialize_with = "claims_only", skip_serializing)]
     pub volumes: Option<Vec<Volume>>,
@@ -108,15 +116,16 @@ pub struct ContainerState {
 }
 
 impl PodView {
-    /// The view of a pod's JSON, without spare room in its lists.
+    /// The view of a pod's JSON, without spare room in its lists. It shares what recent ones have, too.
     pub fn decode(text: &str) -> serde_json::Result<Self> {
         let mut pod: Self = serde_json::from_str(text)?;
         shrink(&mut pod.metadata.owner_references);
         if let Some(spec) = &mut pod.spec {
-            spec.containers.shrink_to_fit();
             shrink(&mut spec.init_containers);
-            shrink(&mut spec.tolerations);
-            spec.containers.iter_mut().for_each(|container| shrink(&mut container.ports));
+            CONTAINERS.lock().share(&mut spec.containers);
+            if let Some(tolerations) = &mut spec.tolerations {
+                TOLERATIONS.lock().share(tolerations);
+            }
         }
         if let Some(status) = &mut pod.status {
             shrink(&mut status.conditions);
@@ -139,12 +148,6 @@ impl Volume {
     pub fn claim_name(&self, pod: &str) -> Option<String> {
         let source = self.persistent_volume_claim.as_ref();
         crate::volumes::name_of_claim(pod, &self.name, source, self.ephemeral.is_some())
-    }
-}
-
-fn shrink<T>(list: &mut Option<Vec<T>>) {
-    if let Some(list) = list {
-        list.shrink_to_fit();
     }
 }
 

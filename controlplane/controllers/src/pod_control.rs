@@ -15,7 +15,7 @@ use kijabi_client::Key;
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::pod_view::PodView;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
-use kube::core::{PartialObjectMeta, Request};
+use kube::core::Request;
 use kube::{Client, Resource};
 use parking_lot::Mutex;
 
@@ -226,8 +226,8 @@ impl PodControl {
         let body = serde_json::to_vec(pod).map_err(kube::Error::SerdeError)?;
         let request =
             Request::new(self.api(owner).resource_url()).create(&PostParams::default(), body);
-        let made = self.client.request(request.map_err(kube::Error::BuildRequest)?).await;
-        made.map(|made: PartialObjectMeta<Pod>| made.metadata)
+        let made = self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await?;
+        kijabi_client::json::metadata(&made).map_err(kube::Error::SerdeError)
     }
 
     fn api<O: Resource<DynamicType = ()>>(&self, owner: &O) -> Api<PodView> {

@@ -3,15 +3,17 @@
 //! Owns: the memory of events sent, bounded. Must not know: how they are sent. A newcomer's trap:
 //! three things are counted apart: the same event, similar events, and all events about an object.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use k8s_openapi::jiff::Timestamp;
 use kijabi_common::clock::Instant;
+use kijabi_common::rng;
 
-use super::{Entry, EventApi, EventType};
+use super::{Entry, EventApi};
 use crate::limits;
+
+const COMBINED: &str = "(combined from similar events): ";
 
 /// What to send.
 #[derive(Clone, Debug)]
@@ -24,17 +26,9 @@ pub(super) struct Action {
     pub(super) first_at: Timestamp,
 }
 
-/// What makes two notes the same event.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Sameness {
-    object: String,
-    kind: EventType,
-    reason: Cow<'static, str>,
-    /// The part of the object, such as a container. Similar events may differ in it.
-    field_path: Option<String>,
-    /// The message for core events, the action for a series.
-    detail: String,
-}
+/// Stands for what makes notes the same, in a tenth of the memory. Its keys are secret, so nobody can
+/// make two collide.
+type Digest = [u64; 2];
 
 struct Sent {
     name: String,
@@ -55,24 +49,24 @@ struct Allowance {
 }
 
 /// A map that forgets its oldest entries beyond [`limits::EVENT_MEMORY_MAX`].
-struct Memory<K, V> {
-    entries: BTreeMap<K, V>,
-    order: VecDeque<K>,
+struct Memory<V> {
+    entries: BTreeMap<Digest, V>,
+    order: VecDeque<Digest>,
 }
 
-impl<K: Ord + Clone, V> Memory<K, V> {
+impl<V> Memory<V> {
     fn new() -> Self {
         Self { entries: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    fn entry(&mut self, key: K, fresh: impl FnOnce() -> V) -> &mut V {
+    fn entry(&mut self, key: Digest, fresh: impl FnOnce() -> V) -> &mut V {
         if !self.entries.contains_key(&key) {
             if self.order.len() >= limits::EVENT_MEMORY_MAX
                 && let Some(oldest) = self.order.pop_front()
             {
                 self.entries.remove(&oldest);
             }
-            self.order.push_back(key.clone());
+            self.order.push_back(key);
         }
         self.entries.entry(key).or_insert_with(fresh)
     }
@@ -81,9 +75,10 @@ impl<K: Ord + Clone, V> Memory<K, V> {
 /// The memory of what was sent.
 pub(super) struct Correlator {
     api: EventApi,
-    sent: Memory<Sameness, Sent>,
-    similar: Memory<Sameness, Similar>,
-    allowances: Memory<String, Allowance>,
+    keys: [RandomState; 2],
+    sent: Memory<Sent>,
+    similar: Memory<Similar>,
+    allowances: Memory<Allowance>,
     names: u64,
 }
 
@@ -93,10 +88,12 @@ impl Correlator {
     pub(super) fn new(api: EventApi) -> Self {
         Self {
             api,
+            keys: Default::default(),
             sent: Memory::new(),
             similar: Memory::new(),
             allowances: Memory::new(),
-            names: 0,
+            // Another component may note something about the same object in the same millisecond.
+            names: rng::below(1_000_000),
         }
     }
 
@@ -107,19 +104,26 @@ impl Correlator {
         now: Instant,
         wall: Timestamp,
     ) -> Option<Action> {
+        let about = &note.about;
+        let parts = [&about.kind, &about.namespace, &about.name, &about.uid];
+        let object =
+            self.digest((parts.map(|it| it.as_deref().unwrap_or_default()), note.kind.as_str()));
+        let similar = self.digest((object, &note.reason));
         match self.api {
             EventApi::Core => {
-                let note = self.combine(note, now);
-                if !self.allowed(&note, now) {
+                let note = self.combine(similar, note, now);
+                if !self.allowed(object, now) {
                     return None;
                 }
-                let detail = note.message.clone();
-                Some(self.count(note, detail, now, wall))
+                let detail = Some(&note.message).filter(|it| !it.starts_with(COMBINED));
+                let same = self.digest((similar, &note.about.field_path, detail));
+                Some(self.count(same, note, now, wall))
             }
             EventApi::Series => {
                 // A series keeps its first message, so a changed object begins a new one.
-                let detail = format!("{} {:?}", note.action, note.about.resource_version);
-                let action = self.count(note, detail, now, wall);
+                let detail = (note.action, &about.resource_version);
+                let same = self.digest((similar, &about.field_path, detail));
+                let action = self.count(same, note, now, wall);
                 // Differs from Kubernetes: a series is written at 2 and then at each power of two,
                 // not once and again when it ends, so that its count is never far behind.
                 (action.count as u32).is_power_of_two().then_some(action)
@@ -127,28 +131,30 @@ impl Correlator {
         }
     }
 
-    /// Many events that differ only in their message become one.
-    fn combine(&mut self, mut note: Entry, now: Instant) -> Entry {
-        let key = Sameness { field_path: None, ..sameness(&note, String::new()) };
+    fn digest(&self, parts: impl Hash) -> Digest {
+        self.keys.each_ref().map(|key| key.hash_one(&parts))
+    }
+
+    /// Many events that differ only in their message, or in the part of the object, become one.
+    fn combine(&mut self, key: Digest, mut note: Entry, now: Instant) -> Entry {
         let similar = self.similar.entry(key, || Similar { first: now, messages: Vec::new() });
         if now - similar.first > limits::EVENT_SIMILAR_WINDOW {
             *similar = Similar { first: now, messages: Vec::new() };
         }
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&note.message);
+        let hash = self.keys[0].hash_one(&note.message);
         if similar.messages.len() <= limits::EVENT_SIMILAR_MAX && !similar.messages.contains(&hash)
         {
             similar.messages.push(hash);
         }
         if similar.messages.len() > limits::EVENT_SIMILAR_MAX {
-            note.message = format!("(combined from similar events): {}", note.message);
+            note.message = format!("{COMBINED}{}", note.message);
         }
         note
     }
 
     /// A bucket of [`limits::EVENT_BURST_MAX`] for each object, refilled slowly.
-    fn allowed(&mut self, note: &Entry, now: Instant) -> bool {
+    fn allowed(&mut self, object: Digest, now: Instant) -> bool {
         let burst = f64::from(limits::EVENT_BURST_MAX);
-        let object = format!("{}/{:?}", object_id(note), note.kind);
         let allowance = self.allowances.entry(object, || Allowance { left: burst, at: now });
         let refilled = (now - allowance.at).as_secs_f64() / limits::EVENT_REFILL.as_secs_f64();
         allowance.left = (allowance.left + refilled).min(burst);
@@ -160,14 +166,12 @@ impl Correlator {
         true
     }
 
-    fn count(&mut self, note: Entry, detail: String, now: Instant, wall: Timestamp) -> Action {
+    fn count(&mut self, same: Digest, note: Entry, now: Instant, wall: Timestamp) -> Action {
         self.names += 1;
         let nanos = wall.as_nanosecond() as u64 + self.names % 1_000_000;
         let name = event_name(note.about.name.as_deref().unwrap_or_default(), nanos);
-        let combined = note.message.starts_with("(combined from similar events): ");
-        let detail = if combined { "(combined)".to_owned() } else { detail };
         let fresh = || Sent { name: name.clone(), count: 0, first_at: wall, last: now };
-        let sent = self.sent.entry(sameness(&note, detail), fresh);
+        let sent = self.sent.entry(same, fresh);
         if self.api == EventApi::Series && now - sent.last > limits::EVENT_SERIES_WINDOW {
             *sent = Sent { name, count: 0, first_at: wall, last: now };
         }
@@ -175,23 +179,6 @@ impl Correlator {
         sent.last = now;
         Action { name: sent.name.clone(), count: sent.count, first_at: sent.first_at, note }
     }
-}
-
-fn object_id(note: &Entry) -> String {
-    let about = &note.about;
-    let part = |part: &Option<String>| part.clone().unwrap_or_default();
-    format!(
-        "{}/{}/{}/{}",
-        part(&about.kind),
-        part(&about.namespace),
-        part(&about.name),
-        part(&about.uid)
-    )
-}
-
-fn sameness(note: &Entry, detail: String) -> Sameness {
-    let (reason, field_path) = (note.reason.clone(), note.about.field_path.clone());
-    Sameness { object: object_id(note), kind: note.kind, reason, field_path, detail }
 }
 
 /// `<object>.<hex of the time>`, the object's part cut so that the whole is a valid name.
@@ -205,6 +192,7 @@ fn event_name(object: &str, nanos: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::events::EventType;
     use k8s_openapi::api::core::v1::ObjectReference;
     use std::time::Duration;
 

@@ -91,8 +91,12 @@ struct Pool {
 impl Pool {
     async fn send(
         self: Arc<Self>,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<UnsyncBoxBody<bytes::Bytes, BoxError>>, BoxError> {
+        // As with client-go, HTTP/2 then sends a token once for a connection, not with each request.
+        if let Some(token) = request.headers_mut().get_mut(http::header::AUTHORIZATION) {
+            token.set_sensitive(false);
+        }
         let connection = self.take();
         let call = self.component.map(|component| Call::begin(component, &request));
         let response = tokio::time::timeout(RESPONSE_MAX, connection.request(request)).await;

@@ -260,7 +260,7 @@ fn request(pod: &PodView, name: &str, resource: &str, container: &str) -> Result
     }
     let beside = spec.into_iter().flat_map(|it| it.init_containers.iter().flatten());
     let beside = beside.filter(|it| it.restart_policy.as_deref() == Some("Always"));
-    let all = spec.into_iter().flat_map(|it| &it.containers).chain(beside);
+    let all = spec.into_iter().flat_map(|it| &*it.containers).chain(beside);
     let mut wanted = all.filter(|it| container.is_empty() || it.name == container).peekable();
     if wanted.peek().is_none() && !container.is_empty() {
         return Err(format!("container {container} not found in Pod {name}"));
