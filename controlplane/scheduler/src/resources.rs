@@ -31,6 +31,36 @@ pub struct Resources {
     pub scalars: Vec<(Arc<str>, i64)>,
 }
 
+/// A resource whose name has been looked up, for asking many nodes.
+#[derive(Debug)]
+pub(crate) enum Resource {
+    Cpu,
+    Memory,
+    Ephemeral,
+    Scalar(Box<str>),
+}
+
+impl Resource {
+    pub(crate) fn named(name: &str) -> Self {
+        match name {
+            "cpu" => Self::Cpu,
+            "memory" => Self::Memory,
+            "ephemeral-storage" => Self::Ephemeral,
+            name => Self::Scalar(name.into()),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of(&self, resources: &Resources) -> i64 {
+        match self {
+            Self::Cpu => resources.cpu_millis,
+            Self::Memory => resources.memory_bytes,
+            Self::Ephemeral => resources.ephemeral_bytes,
+            Self::Scalar(name) => resources.scalar(name),
+        }
+    }
+}
+
 // === impl Resources ===
 
 impl Resources {
@@ -58,12 +88,7 @@ impl Resources {
 
     /// The amount of any resource by name; cpu in thousandths.
     pub fn amount(&self, name: &str) -> i64 {
-        match name {
-            "cpu" => self.cpu_millis,
-            "memory" => self.memory_bytes,
-            "ephemeral-storage" => self.ephemeral_bytes,
-            name => self.scalar(name),
-        }
+        Resource::named(name).of(self)
     }
 
     /// Whether a resource takes part in the scores of a pod with these requests: extended resources

@@ -134,6 +134,15 @@ impl DomainCounts {
         Some(self.pods.get(&self.topology.domain(slot)?).copied().unwrap_or(0))
     }
 
+    /// The count of each domain.
+    pub(crate) fn by_domain(&self) -> Vec<i64> {
+        let mut counts = vec![0; self.topology.domains];
+        for (domain, count) in &self.pods {
+            counts[*domain] = *count;
+        }
+        counts
+    }
+
     /// The lowest count of any eligible domain.
     pub(crate) fn minimum(&self) -> i64 {
         let has_empty = self.pods.len() < self.topology.eligible_domains;

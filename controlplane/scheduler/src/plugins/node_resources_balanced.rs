@@ -6,22 +6,30 @@
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
 use crate::pod::PodInfo;
+use crate::resources::Resource;
 
-struct Balanced;
+struct Balanced(Vec<Resource>);
 
 /// Concerns pods that ask for something.
 pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
-    (!pod.requests.is_nothing()).then(|| Box::new(Balanced) as Box<dyn Score>)
+    if pod.requests.is_nothing() {
+        return None;
+    }
+    let names = pod.profile.args.balanced_resources.iter().map(|one| one.name.as_str());
+    let scored = names.filter(|name| pod.requests.scores_on(name));
+    Some(Box::new(Balanced(scored.map(Resource::named).collect())))
 }
 
 impl Score for Balanced {
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         let node = view.node(slot);
         let (all, taken, pod) = (&node.allocatable, &node.requested, &view.pod.requests);
-        let names = view.pod.profile.args.balanced_resources.iter().map(|one| one.name.as_str());
-        let shares = names.filter(|name| pod.scores_on(name)).filter_map(|name| {
-            share(taken.amount(name).saturating_add(pod.amount(name)), all.amount(name))
-        });
+        let share = |one: &Resource| share(one.of(taken).saturating_add(one.of(pod)), one.of(all));
+        if let [one, other] = self.0.as_slice() {
+            let deviation = share(one).zip(share(other)).map_or(0.0, |(a, b)| (a - b).abs() / 2.0);
+            return ((1.0 - deviation) * SCORE_MAX as f64) as i64;
+        }
+        let shares = self.0.iter().filter_map(share);
         let (count, sum) =
             shares.clone().fold((0.0_f64, 0.0), |(count, sum), one| (count + 1.0, sum + one));
         let squares: f64 = shares.map(|one| (one - sum / count).powi(2)).sum();

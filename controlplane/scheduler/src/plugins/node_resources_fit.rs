@@ -8,8 +8,12 @@ use crate::cluster::{Cluster, Slot};
 use crate::config::{Point, Strategy};
 use crate::framework::{Filter, Plugin, Reason, Refusal, SCORE_MAX, Score, Shortage, View};
 use crate::pod::PodInfo;
+use crate::resources::Resource;
 
 struct Fit;
+
+/// The resources that count for a pod, and their weights.
+struct Weighted(Vec<(Resource, i64)>);
 
 /// Concerns every pod.
 pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
@@ -17,8 +21,11 @@ pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
 }
 
 /// Concerns every pod.
-pub fn prepare_score(_: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
-    Some(Box::new(Fit))
+pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
+    let all = pod.profile.args.scoring_strategy.resources.iter();
+    let scored = all.filter(|one| pod.scored.scores_on(&one.name));
+    let weighted = scored.map(|one| (Resource::named(&one.name), one.weight.max(1)));
+    Some(Box::new(Weighted(weighted.collect())))
 }
 
 /// Whether a pod only shows a part of the node's `kijabi` process. The agent does not count it either.
@@ -71,17 +78,15 @@ impl Filter for Fit {
 }
 
 /// The weighted mean over the resources of the profile's scoring strategy.
-impl Score for Fit {
+impl Score for Weighted {
     fn score(&self, view: View<'_>, slot: Slot) -> i64 {
         let node = view.node(slot);
         let pod = &view.pod.scored;
         let scoring = &view.pod.profile.args.scoring_strategy;
         let (mut sum, mut weights) = (0_i64, 0_i64);
-        for resource in scoring.resources.iter().filter(|one| pod.scores_on(&one.name)) {
-            let all = node.allocatable.amount(&resource.name);
-            let taken =
-                node.scored.amount(&resource.name).saturating_add(pod.amount(&resource.name));
-            let Some(left) = left(all, taken) else { continue };
+        for (resource, weight) in &self.0 {
+            let taken = resource.of(&node.scored).saturating_add(resource.of(pod));
+            let Some(left) = left(resource.of(&node.allocatable), taken) else { continue };
             let score = match scoring.r#type {
                 Strategy::LeastAllocated => left,
                 Strategy::MostAllocated => SCORE_MAX - left,
@@ -89,8 +94,8 @@ impl Score for Fit {
                     interpolate(&scoring.requested_to_capacity_ratio.shape, SCORE_MAX - left)
                 }
             };
-            sum += score * resource.weight.max(1);
-            weights += resource.weight.max(1);
+            sum += score * weight;
+            weights += weight;
         }
         sum / weights.max(1)
     }

@@ -14,10 +14,14 @@ use crate::topology::{DomainCounts, Partition, Topology};
 
 /// A score no node can have: the node is left out.
 const LEFT_OUT: i64 = -1;
+/// Counts that are copied in the time of one search among them.
+const COPIES_A_SEARCH: usize = 6;
 
 struct Soft {
     max_skew: i64,
     counts: Arc<DomainCounts>,
+    /// The same by domain, where copying costs less than a search for each node.
+    copied: Option<Vec<i64>>,
     /// Constraints over fewer domains weigh less.
     weight: f64,
 }
@@ -42,7 +46,9 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
             partition(spread, if needs_all_labels { &spreads } else { &[] }, pod)
         };
         let counts = cluster.selected(&query(spread, pod), partition);
-        Soft { max_skew: spread.max_skew, counts, weight: 0.0 }
+        let copied = (counts.topology.domains <= COPIES_A_SEARCH * feasible.len())
+            .then(|| counts.by_domain());
+        Soft { max_skew: spread.max_skew, counts, copied, weight: 0.0 }
     });
     let mut score = SoftSpread { constraints: constraints.collect(), needs_all_labels };
     let kept: Vec<Slot> =
@@ -79,7 +85,11 @@ impl Score for SoftSpread {
         }
         let mut sum = 0.0;
         for soft in &self.constraints {
-            let Some(count) = soft.counts.around(slot) else { continue };
+            let count = match &soft.copied {
+                Some(copied) => soft.counts.topology.domain(slot).map(|domain| copied[domain]),
+                None => soft.counts.around(slot),
+            };
+            let Some(count) = count else { continue };
             sum += count as f64 * soft.weight + (soft.max_skew - 1) as f64;
         }
         sum.round() as i64
