@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kijabi_client::cache::{Cache, compact};
+use kijabi_client::cache::Cache;
 use kijabi_client::errors::is_reason;
 use kijabi_client::watch::{self, Decoded};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
@@ -150,11 +150,6 @@ impl Kube {
 
 /// What is decoded of the response to a write.
 #[derive(serde::Deserialize)]
-struct Written {
-    metadata: WrittenMetadata,
-}
-
-#[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WrittenMetadata {
     resource_version: String,
@@ -165,10 +160,11 @@ impl ObjectSource for Kube {
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange> {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
         let pods = Api::<Pod>::all(self.client.clone());
-        let stream = watch::events_with("agent-pods", pods, config, kijabi_client::pods::decode);
+        let stream =
+            watch::events_with("agent-pods", pods, config, kijabi_client::pods::decode_to_keep);
         // A pod that cannot be decoded is passed on without a spec: it exists, and that is all we know.
         let pod = |pod: Decoded<Pod>| {
-            pod.map_or_else(|meta| Pod { metadata: *meta, ..Pod::default() }, compact)
+            pod.unwrap_or_else(|meta| Pod { metadata: *meta, ..Pod::default() })
         };
         // A list arrives pod by pod between Init and InitDone; it is one change for us.
         let listed: Option<Vec<Pod>> = None;
@@ -265,7 +261,9 @@ impl ObjectSource for Kube {
         let request = Request::new(Pod::url_path(&(), Some(ns)))
             .patch_subresource("status", name, &PatchParams::default(), &Patch::Strategic(patch))
             .map_err(kube::Error::BuildRequest)?;
-        Ok(self.client.request::<Written>(request).await?.metadata.resource_version)
+        let written = self.client.request_text(request).await?;
+        let metadata = kijabi_client::json::metadata::<WrittenMetadata>(&written);
+        Ok(metadata.map_err(kube::Error::SerdeError)?.resource_version)
     }
 
     async fn delete_pod(&self, ns: &str, name: &str, uid: &str) -> Result<(), ApiError> {

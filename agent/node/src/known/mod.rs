@@ -4,33 +4,38 @@
 
 pub(crate) mod addons;
 pub(crate) mod mirrors;
+pub(crate) mod reported;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 
 use self::addons::Addons;
 use self::mirrors::Mirrors;
+use self::reported::with_status;
 
 /// Pods by uid.
 #[derive(Debug, Default)]
 pub struct Known {
-    pods: Mutex<BTreeMap<String, Arc<Pod>>>,
+    pods: Mutex<BTreeMap<String, Noted>>,
     probes: Mutex<BTreeMap<String, ProbeCounts>>,
     /// The pods that have no worker.
     pub(crate) addons: Addons,
     pub(crate) mirrors: Mirrors,
 }
 
+/// A pod as it was watched, and its latest status. Most are never read, so readers join the two.
+type Noted = (Arc<Pod>, Option<Arc<PodStatus>>);
+
 /// How often a pod's probes ran, by container name, probe type and success.
 type ProbeCounts = BTreeMap<(String, &'static str, bool), u64>;
 
 impl Known {
     /// Notes a pod's newest state.
-    pub(crate) fn note(&self, uid: &str, pod: Arc<Pod>) {
-        self.pods.lock().insert(uid.to_owned(), pod);
+    pub(crate) fn note(&self, uid: &str, pod: Arc<Pod>, status: Option<Arc<PodStatus>>) {
+        self.pods.lock().insert(uid.to_owned(), (pod, status));
     }
 
     /// Forgets a pod.
@@ -54,18 +59,19 @@ impl Known {
 
     /// All pods.
     pub fn pods(&self) -> Vec<Arc<Pod>> {
-        self.pods.lock().values().cloned().collect()
+        let all: Vec<Noted> = self.pods.lock().values().cloned().collect();
+        all.iter().map(|(pod, status)| with_status(pod, status.as_deref())).collect()
     }
 
     /// The newest pod of this name.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         let pods = self.pods.lock();
         pods.values()
-            .filter(|pod| {
+            .filter(|(pod, _)| {
                 pod.metadata.namespace.as_deref() == Some(namespace)
                     && pod.metadata.name.as_deref() == Some(name)
             })
-            .max_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|it| it.0))
-            .cloned()
+            .max_by_key(|(pod, _)| pod.metadata.creation_timestamp.as_ref().map(|it| it.0))
+            .map(|(pod, status)| with_status(pod, status.as_deref()))
     }
 }

@@ -182,15 +182,23 @@ impl Dispatch {
         }
         let is_running = pod.status.as_ref().and_then(|it| it.phase.as_deref()) == Some("Running");
         // After a restart of the agent, a resize that had not been applied is admitted anew.
-        let allocated = resize::as_reported(&pod);
+        let has_begun = pod.status.as_ref().is_some_and(|it| {
+            it.resources.is_some()
+                || it.container_statuses.is_some()
+                || it.init_container_statuses.is_some()
+        });
+        let reported = has_begun.then(|| resize::as_reported(&pod));
         if !ended
             && !is_running
             && pod.metadata.deletion_timestamp.is_none()
-            && let Some((reason, message)) = self.refusal(&allocated)
+            && let Some((reason, message)) = self.refusal(reported.as_ref().unwrap_or(&pod))
         {
             return self.refuse(uid, pod, reason, message);
         }
-        let desired = resize::differs(&allocated, &pod).then(|| Box::new(pod));
+        let (allocated, desired) = match reported.filter(|it| resize::differs(it, &pod)) {
+            Some(reported) => (reported, Some(Box::new(pod))),
+            None => (pod, None),
+        };
         self.start(uid, Update::new(Arc::new(allocated)), !ended).desired = desired;
     }
 

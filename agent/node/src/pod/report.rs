@@ -4,7 +4,6 @@
 //! the watched one. Otherwise transition times would flap.
 // Differs from Kubernetes: a container that is killed for lack of memory gets an event.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -16,9 +15,9 @@ use super::ephemeral::ephemeral_containers;
 use super::execute::Outcome;
 use super::plan::{SyncStep, View};
 use super::status::{self, Context};
-use super::status_writer::with_foreign_conditions;
 use super::worker::Worker;
 use crate::events::EventType;
+use crate::known::reported::Reported;
 use crate::limits::{
     TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES,
     TERMINATION_MESSAGES_BYTES,
@@ -52,8 +51,7 @@ impl Worker {
         self.read_messages(pod, observed);
         let mut waiting = self.errors.clone();
         waiting.extend(held.iter().map(|(name, why)| (name.clone(), why.clone())));
-        let known = with_status(pod, self.latest.as_deref());
-        let view = View { pod: &known, observed, local: &self.local, now: self.now() };
+        let view = View { pod, observed, local: &self.local, now: self.now() };
         let context = Context {
             node_ip: self.shared.node.ip,
             runtime: &self.shared.node.runtime_name,
@@ -62,9 +60,10 @@ impl Worker {
             now: time::now(),
             stopping,
         };
-        let mut status = status::compute(view, context);
+        let mut status =
+            status::compute_after(Reported::of(pod, self.latest.as_deref()), view, context);
         if !stopping {
-            self.describe_resize(&known, &mut status);
+            self.describe_resize(pod, &mut status);
         }
         status
     }
@@ -105,18 +104,10 @@ impl Worker {
         if before == Some("Pending") && status.phase.as_deref() == Some("Running") {
             crate::metrics::pod_started(self.first_seen.elapsed());
         }
-        // A clone's lists have no spare capacity.
-        let status = self.latest.insert(Arc::new(status.clone())).clone();
-        self.shared.known.note(&self.uid, Arc::new(with_status(pod, Some(&status)).into_owned()));
+        let status = self.latest.insert(Arc::new(status)).clone();
+        let watched = self.updates.borrow().pod.clone();
+        self.shared.known.note(&self.uid, watched, self.latest.clone());
         status
-    }
-
-    /// The pod as it is shown to others: the API's, with the latest status.
-    pub(super) fn shown(&self, pod: &Arc<Pod>) -> Arc<Pod> {
-        match with_status(pod, self.latest.as_deref()) {
-            Cow::Borrowed(_) => pod.clone(),
-            Cow::Owned(pod) => Arc::new(pod),
-        }
     }
 
     /// Reads what ended containers left behind as their last words.
@@ -178,16 +169,4 @@ fn read_end(path: &std::path::Path, bytes_max: usize) -> String {
         let _ = file.take(bytes_max as u64).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// The pod with a status of the agent's, and everybody else's conditions as watched.
-fn with_status<'a>(pod: &'a Pod, own: Option<&PodStatus>) -> Cow<'a, Pod> {
-    match own {
-        Some(own) if pod.status.as_ref() != Some(own) => Cow::Owned(Pod {
-            metadata: pod.metadata.clone(),
-            spec: pod.spec.clone(),
-            status: Some(with_foreign_conditions(own, pod)),
-        }),
-        _ => Cow::Borrowed(pod),
-    }
 }

@@ -12,13 +12,11 @@ use super::worker::Worker;
 use super::{Local, resources};
 use crate::cgroups::Limits;
 use crate::events::EventType;
+use crate::known::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported};
 use crate::pod_spec::{all_containers, effective, pod_level};
 use crate::runtime::{Observed, RunState};
 use crate::stats::cgroup::Groups;
 use crate::time;
-
-pub(super) const PENDING: &str = "PodResizePending";
-pub(super) const IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// The resources that one run of a container has in force.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -208,9 +206,8 @@ impl Worker {
         status.resources.clone_from(&self.resize.pod_level);
         status.allocated_resources = pod_level(pod).and_then(|it| it.requests.clone());
         let mut add = |kind: &str, reason: Option<&str>, message: Option<String>| {
-            let mut before = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
-            let since =
-                before.find(|it| it.type_ == kind).and_then(|it| it.last_transition_time.clone());
+            let before = Reported::of(pod, self.latest.as_deref()).condition(kind);
+            let since = before.and_then(|it| it.last_transition_time.clone());
             status.conditions.get_or_insert_default().push(PodCondition {
                 type_: kind.to_owned(),
                 status: "True".to_owned(),
@@ -222,11 +219,11 @@ impl Worker {
             });
         };
         if let Some((reason, message)) = self.pending_resize.clone() {
-            add(PENDING, Some(reason), Some(message));
+            add(RESIZE_PENDING, Some(reason), Some(message));
         }
         if self.resize.is_active {
             add(
-                IN_PROGRESS,
+                RESIZE_IN_PROGRESS,
                 self.resize.error.as_ref().map(|_| "Error"),
                 self.resize.error.clone(),
             );

@@ -15,6 +15,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::ephemeral::ephemeral_containers;
 use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
+use crate::known::reported::Reported;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 pub use crate::pod_state::is_ready;
 use crate::runtime::{Container, RunState};
@@ -39,8 +40,17 @@ pub struct Context<'a> {
 
 /// The pod's status as it is now.
 pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
+    compute_after(Reported::of(view.pod, None), view, context)
+}
+
+/// The same where the status before is not that of the pod in `view`.
+pub(super) fn compute_after(
+    reported: Reported<'_>,
+    view: View<'_>,
+    context: Context<'_>,
+) -> PodStatus {
     let unreported = PodStatus::default();
-    let before = view.pod.status.as_ref().unwrap_or(&unreported);
+    let before = reported.status().unwrap_or(&unreported);
     let init =
         statuses(view, context, init_containers(view.pod), before.init_container_statuses.as_ref());
     let apps =
@@ -61,14 +71,14 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
         // A finished pod keeps showing the address it had.
         None => before.pod_ips.iter().flatten().map(|it| it.ip.clone()).collect(),
     };
-    let generation = view.pod.metadata.generation;
+    let (generation, host_ip) = (view.pod.metadata.generation, context.node_ip.to_string());
     PodStatus {
-        conditions: Some(conditions(view, context, &phase, &init, &apps)),
+        conditions: Some(conditions(reported, view, context, &phase, &init, &apps)),
         container_statuses: Some(apps),
         init_container_statuses: (!init.is_empty()).then_some(init),
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
-        host_ip: Some(context.node_ip.to_string()),
-        host_ips: Some(vec![HostIP { ip: context.node_ip.to_string() }]),
+        host_ip: Some(host_ip.clone()),
+        host_ips: Some(vec![HostIP { ip: host_ip }]),
         pod_ip: ips.first().cloned(),
         pod_ips: (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect()),
         observed_generation: generation,
@@ -366,14 +376,14 @@ pub fn end(pod: &Pod, status: &mut PodStatus) {
 }
 
 fn conditions(
+    reported: Reported<'_>,
     view: View<'_>,
     context: Context<'_>,
     phase: &str,
     init: &[ContainerStatus],
     apps: &[ContainerStatus],
 ) -> Vec<PodCondition> {
-    let before = view.pod.status.as_ref().and_then(|it| it.conditions.as_ref());
-    let find = |kind: &str| before.into_iter().flatten().find(|it| it.type_ == kind);
+    let find = |kind: &str| reported.condition(kind);
     let condition = |kind: &str, verdict: Verdict| {
         let status = if verdict.is_none() { "True" } else { "False" };
         let since = find(kind)
@@ -392,7 +402,7 @@ fn conditions(
         }
     };
     let containers_ready = unready(phase, init, apps, view);
-    let ready = containers_ready.clone().or_else(|| gates(view.pod));
+    let ready = containers_ready.clone().or_else(|| gates(view.pod, reported));
     // The sandbox of an ended pod is about to be stopped, and no status may follow this one.
     let is_down = current_sandbox(view).is_none() || matches!(phase, "Succeeded" | "Failed");
     let sandbox = is_down.then(|| (String::new(), String::new()));
@@ -401,11 +411,11 @@ fn conditions(
         condition("Initialized", uninitialized(view, phase, init, apps)),
         condition("Ready", ready),
         condition("ContainersReady", containers_ready),
+        find("PodScheduled").cloned().unwrap_or_else(|| condition("PodScheduled", None)),
     ];
     if list[1].reason.is_none() && phase == "Succeeded" {
         list[1].reason = Some("PodCompleted".to_owned());
     }
-    list.push(find("PodScheduled").cloned().unwrap_or_else(|| condition("PodScheduled", None)));
     list
 }
 
@@ -434,25 +444,21 @@ fn unready(
 }
 
 /// `readinessGates`: conditions others set, which must hold, too.
-fn gates(pod: &Pod) -> Verdict {
+fn gates(pod: &Pod, reported: Reported<'_>) -> Verdict {
     let gates = pod.spec.as_ref().and_then(|spec| spec.readiness_gates.as_ref());
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let problems: Vec<String> = gates
         .into_iter()
         .flatten()
-        .filter_map(|gate| {
-            let found = conditions.into_iter().flatten().find(|it| it.type_ == gate.condition_type);
-            match found {
-                None => Some(format!(
-                    "corresponding condition of pod readiness gate {:?} does not exist.",
-                    gate.condition_type
-                )),
-                Some(it) if it.status != "True" => Some(format!(
-                    "the status of pod readiness gate {:?} is not \"True\", but {}",
-                    gate.condition_type, it.status
-                )),
-                Some(_) => None,
-            }
+        .filter_map(|gate| match reported.condition(&gate.condition_type) {
+            None => Some(format!(
+                "corresponding condition of pod readiness gate {:?} does not exist.",
+                gate.condition_type
+            )),
+            Some(it) if it.status != "True" => Some(format!(
+                "the status of pod readiness gate {:?} is not \"True\", but {}",
+                gate.condition_type, it.status
+            )),
+            Some(_) => None,
         })
         .collect();
     (!problems.is_empty()).then(|| ("ReadinessGatesNotReady".to_owned(), problems.join(", ")))

@@ -8,18 +8,9 @@ use kijabi_common::tasks;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{resize, status};
+use super::status;
 use crate::api::{ApiError, ObjectSource};
-
-/// Conditions this agent writes; all others belong to somebody else.
-const OWN_CONDITIONS: [&str; 6] = [
-    "PodReadyToStartContainers",
-    "Initialized",
-    "Ready",
-    "ContainersReady",
-    resize::PENDING,
-    resize::IN_PROGRESS,
-];
+use crate::known::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported, is_own_condition};
 
 /// A patch in flight; it yields the new resourceVersion.
 type Request = AbortOnDropHandle<Result<String, ApiError>>;
@@ -63,9 +54,8 @@ impl StatusWriter {
     }
 
     fn begin(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod, status: Arc<PodStatus>) {
-        let before = self.written().map(|written| with_foreign_conditions(written, pod));
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let patch = patch(uid, before.as_ref().or(pod.status.as_ref()), &status);
+        let patch = patch(uid, Reported::of(pod, self.written()), &status);
         let (source, Key { namespace, name }) = (source.clone(), Key::of(pod));
         let request = async move { source.patch_pod_status(&namespace, &name, patch).await };
         self.in_flight = Some((status, Request::new(tasks::spawn("pod-status", request))));
@@ -93,52 +83,34 @@ fn version(pod: &Pod) -> Option<u64> {
     pod.metadata.resource_version.as_ref()?.parse().ok()
 }
 
-/// A status of the agent's, with everybody else's conditions as `watched` has them.
-pub(super) fn with_foreign_conditions(own: &PodStatus, watched: &Pod) -> PodStatus {
-    let is_own = |kind: &str| OWN_CONDITIONS.contains(&kind);
-    let watched = watched.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let mut status = own.clone();
-    let conditions = status.conditions.get_or_insert_default();
-    conditions.retain(|it| is_own(&it.type_));
-    conditions.extend(watched.filter(|it| !is_own(&it.type_)).cloned());
-    status
-}
-
 /// The strategic merge patch that makes `after` of `before`, guarded by the uid.
-fn patch(uid: &str, before: Option<&PodStatus>, after: &PodStatus) -> Value {
+fn patch(uid: &str, before: Reported<'_>, after: &PodStatus) -> Value {
     let mut status = serde_json::to_value(after).unwrap_or_default();
-    let known = |type_: &str| {
-        let before = before.and_then(|it| it.conditions.as_ref());
-        before.into_iter().flatten().find(|known| known.type_ == type_)
-    };
-    let conditions = after
-        .conditions
-        .iter()
-        .flatten()
-        .filter(|it| OWN_CONDITIONS.contains(&it.type_.as_str()) || known(&it.type_).is_none());
-    let mut conditions: Vec<Value> = conditions
-        .map(|it| {
-            let mut condition = json!(it);
-            let known = known(&it.type_);
-            // What is not named stays, and would explain a state that is over.
-            for (key, was, is) in [
-                ("reason", known.is_some_and(|it| it.reason.is_some()), it.reason.is_some()),
-                ("message", known.is_some_and(|it| it.message.is_some()), it.message.is_some()),
-            ] {
-                if was && !is {
-                    condition[key] = Value::Null;
-                }
+    let all = status["conditions"].as_array_mut().map(std::mem::take).unwrap_or_default();
+    let mut conditions = Vec::with_capacity(all.len());
+    for (it, mut condition) in after.conditions.iter().flatten().zip(all) {
+        let known = before.condition(&it.type_);
+        if known.is_some() && !is_own_condition(&it.type_) {
+            continue;
+        }
+        // What is not named stays, and would explain a state that is over.
+        for (key, was, is) in [
+            ("reason", known.is_some_and(|it| it.reason.is_some()), it.reason.is_some()),
+            ("message", known.is_some_and(|it| it.message.is_some()), it.message.is_some()),
+        ] {
+            if was && !is {
+                condition[key] = Value::Null;
             }
-            condition
-        })
-        .collect();
-    for kind in [resize::PENDING, resize::IN_PROGRESS] {
-        if known(kind).is_some() && !conditions.iter().any(|it| it["type"] == kind) {
+        }
+        conditions.push(condition);
+    }
+    for kind in [RESIZE_PENDING, RESIZE_IN_PROGRESS] {
+        if before.condition(kind).is_some() && !conditions.iter().any(|it| it["type"] == kind) {
             conditions.push(json!({"$patch": "delete", "type": kind}));
         }
     }
     status["conditions"] = Value::Array(conditions);
-    if let Some(before) = before {
+    if let Some(before) = before.status() {
         // Lists merge by their key, so an address that is gone must be named.
         for gone in before.pod_ips.iter().flatten() {
             let kept = after.pod_ips.iter().flatten().any(|it| it.ip == gone.ip);
@@ -184,8 +156,9 @@ mod tests {
             "conditions": [{"type": "Ready", "status": "True"},
                            {"type": "PodScheduled", "status": "True"}],
         }));
+        let pod = Pod { status: Some(before), ..Pod::default() };
         assert_eq!(
-            patch("u", Some(&before), &after),
+            patch("u", Reported::of(&pod, None), &after),
             json!({"metadata": {"uid": "u"}, "status": {
                 "phase": "Running",
                 "reason": null,

@@ -21,6 +21,7 @@ use super::probe::Probes;
 use super::status_writer::StatusWriter;
 use super::{Local, Shared, Waiting};
 use crate::events::EventType;
+use crate::known::reported::with_status;
 use crate::limits::RESYNC_EVERY;
 use crate::pod_spec::all_containers;
 use crate::runtime::{Observed, RunState};
@@ -147,14 +148,15 @@ impl Worker {
                 self.shared.orders.forget(&self.uid);
                 return self.shared.known.forget(&self.uid);
             }
-            let shown = self.shown(&update.pod);
-            self.shared.known.note(&self.uid, shown.clone());
+            self.shared.known.note(&self.uid, update.pod.clone(), self.latest.clone());
             self.pending_resize.clone_from(&update.pending_resize);
             // No API object carries the status of a static pod.
-            let pod = if crate::pod_state::is_static(&shown) { &shown } else { &update.pod };
+            let own = self.latest.as_deref().filter(|_| crate::pod_state::is_static(&update.pod));
+            let pod = with_status(&update.pod, own);
             let began = kijabi_common::clock::now();
             // Boxed, so that an idle worker holds no room for it.
-            let mut wait = Box::pin(self.sync(pod)).await;
+            let mut wait = Box::pin(self.sync(&pod)).await;
+            drop(pod);
             crate::metrics::pod_synced(std::mem::replace(&mut cause, "sync"), began.elapsed());
             if self.resize.error.is_some() {
                 wait = wait.min(RESIZE_RETRY);
