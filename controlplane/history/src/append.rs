@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::MutexGuard;
 use prost::Message;
+use rocksdb::DBPinnableSlice;
 
 use crate::database::{below, in_order};
 use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
@@ -29,17 +30,22 @@ pub struct Change<'a> {
 }
 
 /// Changes that are written together or not at all.
-#[derive(Debug)]
 pub struct Batch<'a> {
     pub(crate) history: &'a History,
     pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// What the database has, as far as it was read ahead.
-    pub(crate) known: HashMap<Vec<u8>, Option<Vec<u8>>>,
+    pub(crate) known: HashMap<Vec<u8>, Option<DBPinnableSlice<'a>>>,
     namespaces: BTreeMap<String, Usage>,
     extent: Option<Extent>,
     /// Whose erased records must leave the files, too.
     erased: Vec<ObjectId>,
     _writer: MutexGuard<'a, ()>,
+}
+
+impl std::fmt::Debug for Batch<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Batch").field(self.history).finish()
+    }
 }
 
 impl History {
@@ -61,7 +67,7 @@ impl Batch<'_> {
     /// Notes what an object is like when the history begins, which must be empty so far.
     pub fn baseline(&mut self, change: &Change<'_>) -> Result<(), Error> {
         let Position { time, revision } = change.at;
-        self.set_head(&change.id, None, change.object, Head { time, revision, ..Head::default() })
+        self.set_head(&change.id, None, change.object, &Head { time, revision, ..Head::default() })
     }
 
     /// The time and revision of an object's latest change, if the object exists.
@@ -84,7 +90,7 @@ impl Batch<'_> {
             record.set_operation(Operation::Created);
             let (Position { time, revision }, _) = self.add(id, change.at, &record, false);
             let head = Head { time, revision, ..Head::default() };
-            return self.set_head(id, None, change.object, head);
+            return self.set_head(id, None, change.object, &head);
         };
         let (mut head, before) = (latest.head.without_object(), &latest.head.object[..]);
         record.revision_before = head.revision;
@@ -92,11 +98,11 @@ impl Batch<'_> {
             record.set_operation(Operation::Deleted);
             record.before = self.difference(id, &[], before)?;
             self.add(id, change.at, &record, false);
-            return self.set_head(id, Some(&latest), None, head);
+            return self.set_head(id, Some(&latest), None, &head);
         };
         if head.revision == change.at.revision || !after.is_empty() && after == before {
             // It may have been written to be encrypted with another key.
-            return self.set_head(id, Some(&latest), Some(after), head);
+            return self.set_head(id, Some(&latest), Some(after), &head);
         }
         if self.history.content.is_heartbeat(id, before, after) {
             return Ok(());
@@ -113,8 +119,10 @@ impl Batch<'_> {
         let (Position { time, revision }, bytes) = self.add(id, change.at, &record, begins_tail);
         let chain = if record.is_relative { head.chain + 1 } else { 0 };
         let head = Head { time, revision, chain, spent: head.spent + bytes, object: Vec::new() };
-        let Some(object) = tail else { return self.set_head(id, Some(&latest), Some(after), head) };
-        self.put(id.tail(), Some(Head { object, ..head }.encode_to_vec()));
+        let Some(object) = tail else {
+            return self.set_head(id, Some(&latest), Some(after), &head);
+        };
+        self.put(id.tail(), Some(head.encode_with(&object)));
         Ok(())
     }
 
@@ -240,7 +248,7 @@ impl Batch<'_> {
 
     /// Reads keys ahead, and says which are there.
     pub(crate) fn read(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<bool>, Error> {
-        let values = self.history.db.multi_get(&keys).into_iter().collect::<Result<Vec<_>, _>>()?;
+        let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
         self.known.extend(keys.into_iter().zip(values));
         Ok(found)
@@ -252,8 +260,9 @@ impl Batch<'_> {
     }
 
     pub(crate) fn get<T: Message + Default>(&self, key: &[u8]) -> Result<Option<T>, Error> {
-        let decoded = match self.pending.get(key).or_else(|| self.known.get(key)) {
-            Some(value) => value.as_deref().map(T::decode),
+        let pending = self.pending.get(key).map(Option::as_deref);
+        let decoded = match pending.or_else(|| self.known.get(key).map(Option::as_deref)) {
+            Some(value) => value.map(T::decode),
             None => self.history.db.get_pinned(key)?.as_deref().map(T::decode),
         };
         Ok(decoded.transpose()?)

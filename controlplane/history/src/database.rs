@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions,
-    SliceTransform,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBPinnableSlice,
+    DEFAULT_COLUMN_FAMILY_NAME as FAMILY, Options, ReadOptions, SliceTransform,
 };
 
 use crate::limits::{BLOCK_CACHE_BYTES, BURST_BATCH_BYTES, BURST_LOGGED_BYTES, WRITE_BUFFER_BYTES};
@@ -82,7 +82,9 @@ impl History {
         content: Box<dyn Content>,
     ) -> Result<Self, Error> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let db = DB::open(&options(), directory.join(DATABASE))?;
+        // By its name, for only then it can be read in batches.
+        let (options, path) = (options(), directory.join(DATABASE));
+        let db = DB::open_cf_with_opts(&options, path, [(FAMILY, options.clone())])?;
         let totals = RwLock::new(Totals::read(&db)?);
         let directory = directory.to_owned();
         let (writer, burst) = Default::default();
@@ -114,6 +116,19 @@ impl History {
         let mut options = rocksdb::WriteOptions::default();
         options.disable_wal(self.is_unsettled());
         Ok(self.db.write_opt(batch, &options)?)
+    }
+
+    /// The values of keys, where they lie in the database's blocks.
+    pub(crate) fn get_all(
+        &self,
+        keys: &[Vec<u8>],
+    ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, Error> {
+        let family = self.db.cf_handle(FAMILY).expect("it was opened with this");
+        Ok(self
+            .db
+            .batched_multi_get_cf(family, keys, false)
+            .into_iter()
+            .collect::<Result<_, _>>()?)
     }
 
     /// How far it reaches at the time `now`; `None` until it has been filled.

@@ -3,8 +3,6 @@
 //! Most changes are small. Writing the whole state for each would fill the write buffers, and every
 //! flush and compaction would compress it again.
 
-use prost::Message as _;
-
 use crate::limits::TAIL_SHARE;
 use crate::stored::Head;
 use crate::{Batch, Error, History, ObjectId, delta};
@@ -79,14 +77,17 @@ impl Batch<'_> {
         id: &ObjectId,
         latest: Option<&Latest>,
         state: Option<&[u8]>,
-        head: Head,
+        head: &Head,
     ) -> Result<(), Error> {
-        let object = match state {
-            Some([]) => Some(Vec::new()),
-            Some(state) => Some(self.history.content.seal(id, state.to_vec())?),
+        let content = &self.history.content;
+        let value = match state {
+            Some(state) if state.is_empty() || content.is_plain(id, state) => {
+                Some(head.encode_with(state))
+            }
+            Some(state) => Some(head.encode_with(&content.seal(id, state.to_vec())?)),
             None => None,
         };
-        self.put(id.head(), object.map(|object| Head { object, ..head }.encode_to_vec()));
+        self.put(id.head(), value);
         if latest.is_some_and(Latest::has_tail) {
             self.put(id.tail(), None);
         }
@@ -98,7 +99,7 @@ impl Batch<'_> {
     pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
         let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
         let state = &latest.head.object;
-        self.set_head(id, Some(&latest), Some(state), latest.head.without_object())?;
+        self.set_head(id, Some(&latest), Some(state), &latest.head.without_object())?;
         Ok(state.len())
     }
 }

@@ -1,5 +1,6 @@
 //! The values in the database, as protobuf messages. Tags are never reused.
 
+use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Enumeration, Message};
 
 /// The format of the database and of its dumps. Format 1 is the same without tails.
@@ -101,6 +102,21 @@ pub(crate) struct Head {
 impl Head {
     pub(crate) fn without_object(&self) -> Self {
         Self { object: Vec::new(), ..*self }
+    }
+
+    /// The encoding of this with another `object`, which is copied only once.
+    pub(crate) fn encode_with(&self, object: &[u8]) -> Vec<u8> {
+        const KEY_AND_LENGTH_BYTES: usize = 6;
+        let rest = self.without_object();
+        let mut bytes =
+            Vec::with_capacity(rest.encoded_len() + KEY_AND_LENGTH_BYTES + object.len());
+        rest.encode_raw(&mut bytes);
+        if !object.is_empty() {
+            encode_key(5, WireType::LengthDelimited, &mut bytes);
+            encode_varint(object.len() as u64, &mut bytes);
+            bytes.extend_from_slice(object);
+        }
+        bytes
     }
 }
 

@@ -237,8 +237,13 @@ fn write(
         let time = author.as_ref().map_or(end.time, |author| author.time.min(latest));
         for change in together {
             if ids.is_empty() {
-                ids.extend(parts.next().into_iter().flatten().map(|change| id_of(&change.key)));
-                batch.read_ahead(ids.iter().flatten())?;
+                let part = parts.next().unwrap_or_default();
+                let of_objects =
+                    part.iter().map(|it| Some(&it.key).filter(|key| *key != AUTHOR_KEY));
+                ids.extend(of_objects.map(|key| id_of(key?)));
+                // Removals count nothing against the bytes of a batch, but their states may be large.
+                let written = ids.iter().zip(part).filter(|(_, change)| change.now.is_some());
+                batch.read_ahead(written.flat_map(|(id, _)| id))?;
             }
             let id = ids.pop_front().flatten();
             let at = Position { time, revision: change.revision.0 };
