@@ -20,9 +20,8 @@ use tonic::{Code, Status};
 
 use super::key::{ROOT, is_of};
 use super::members::{Members, StoreOverride, StoreTls};
-use super::{
-    AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError, author, encryption,
-};
+use super::sealing::sealed;
+use super::{AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError, author};
 use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_TRIES_MAX};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(25), max: Duration::from_millis(200) };
@@ -33,7 +32,7 @@ pub struct Client {
     pub(super) members: Arc<Members>,
     /// The stores of resources that are kept apart, by storage prefix.
     overrides: Arc<[(&'static str, Arc<Members>)]>,
-    encryption: Option<Arc<Encryption>>,
+    pub(super) encryption: Option<Arc<Encryption>>,
     /// What stands in the store for `/registry/`, if it is something else.
     root: Option<Arc<str>>,
 }
@@ -161,46 +160,6 @@ impl Client {
         let opened = self.encryption.as_ref().and_then(|one| one.open(&key, &value));
         let (value, is_stale) = opened.map_or((value, false), |one| (one.value, one.is_stale));
         Record { key, value, revision: Revision(kv.mod_revision), lease: kv.lease, is_stale }
-    }
-
-    /// `value` as the store would have it at `key`.
-    pub(crate) fn seal(
-        &self,
-        key: impl FnOnce() -> Bytes,
-        value: Vec<u8>,
-    ) -> Result<Vec<u8>, StoreError> {
-        match &self.encryption {
-            Some(encryption) => encryption.seal(&key(), value),
-            None => Ok(value),
-        }
-    }
-
-    /// Whether `value` is not encrypted, and nothing at `key` would be.
-    pub(crate) fn is_plain(&self, key: impl FnOnce() -> Bytes, value: &[u8]) -> bool {
-        !value.starts_with(encryption::PREFIX)
-            && self.encryption.as_ref().is_none_or(|encryption| !encryption.seals(&key()))
-    }
-
-    /// The reverse of [`Client::seal`], for a value that is kept elsewhere; `None` if no provider can read it.
-    pub(crate) async fn open(
-        &self,
-        key: impl FnOnce() -> Bytes,
-        value: Vec<u8>,
-    ) -> Option<Vec<u8>> {
-        if !value.starts_with(encryption::PREFIX) {
-            return Some(value);
-        }
-        let (key, value) = (key(), Bytes::from(value));
-        self.learn(vec![(key.clone(), value.clone())]).await.ok()?;
-        Some(self.encryption.as_ref()?.open(&key, &value)?.value.into())
-    }
-
-    /// Finds out what is needed to read what is encrypted.
-    pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
-        match &self.encryption {
-            Some(encryption) => Box::pin(encryption.learn(sealed)).await,
-            None => Ok(()),
-        }
     }
 
     fn page_of(&self, response: RangeResponse) -> Page {
@@ -467,12 +426,6 @@ impl Client {
 fn is_unreachable(status: &Status) -> bool {
     status.code() == Code::Unavailable
         || status.code() == Code::Unknown && std::error::Error::source(status).is_some()
-}
-
-/// Those that are encrypted, with their keys.
-pub(super) fn sealed<'a>(all: impl Iterator<Item = &'a KeyValue>) -> Vec<(Bytes, Bytes)> {
-    let sealed = all.filter(|kv| kv.value.starts_with(encryption::PREFIX));
-    sealed.map(|kv| (kv.key.clone(), kv.value.clone())).collect()
 }
 
 /// Whether a request failed before anything of it left this process. Only then may a write be sent

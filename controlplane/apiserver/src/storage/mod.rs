@@ -15,6 +15,7 @@ mod lease;
 mod members;
 mod pages;
 mod record;
+mod sealing;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 
-use super::client::sealed;
+use super::sealing::sealed;
 use super::{Client, KeyRange, Record, Revision, StoreError};
 use crate::limits::{STORE_RESPONSE_BYTES_MAX, WATCH_REQUEST_QUEUE_MAX};
 
