@@ -27,13 +27,15 @@ pub const CACHE_WINDOW_EVENTS_MAX: usize = 8_192;
 /// Bytes of objects that those events may hold beside the current ones.
 pub const CACHE_WINDOW_BYTES_MAX: usize = 32 << 20;
 /// Bytes of them that stay as they are; older states are compressed.
-pub const CACHE_UNPACKED_BYTES_MAX: usize = 2 << 20;
+pub const CACHE_UNPACKED_BYTES_MAX: usize = 1 << 20;
 
 /// States that are compressed with the same object as their dictionary.
 pub const CACHE_DICTIONARY_USES: usize = 64;
 
 /// The youngest of those events, whose written frames are kept for further watchers.
 pub const CACHE_FRAMED_EVENTS_MAX: usize = 256;
+/// How long they are kept.
+pub const CACHE_FRAMED_AGE_MAX: Duration = Duration::from_secs(1);
 /// Bytes that the objects of the events with kept frames may have.
 pub const CACHE_FRAMED_BYTES_MAX: usize = 1 << 20;
 /// How long the events of a window are kept at most: a client that was away for longer lists anew, as it would
@@ -142,11 +144,11 @@ pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
 pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 
 /// How long the store collects changes for the recorder, and the recorder for one write of the history.
-pub const HISTORY_LINGER: Duration = Duration::from_millis(50);
+pub const HISTORY_LINGER: Duration = Duration::from_millis(100);
 /// Bytes of objects after which it writes at once.
-pub const HISTORY_BATCH_BYTES: usize = 256 << 10;
-/// Changes of keys for which it reads the states before together.
-pub const HISTORY_READ_AHEAD_MAX: usize = 128;
+pub const HISTORY_BATCH_BYTES: usize = 384 << 10;
+/// Changes of keys for which it reads the states before together; every other one is an author's note.
+pub const HISTORY_READ_AHEAD_MAX: usize = 64;
 /// How long the writes of a burst may stay in memory alone.
 pub const HISTORY_SETTLE_PERIOD: Duration = Duration::from_secs(3);
 /// How often it drops old changes and notes how far it is, in milliseconds.

@@ -92,7 +92,7 @@ impl RequestInfo {
         let mut info = Self {
             proxied,
             at,
-            path: format!("/{}", segments.join("/")),
+            path: ["/", &segments.join("/")].concat(),
             verb: method_verb(method),
             query: Query::parse(query.unwrap_or_default()),
             ..Self::default()

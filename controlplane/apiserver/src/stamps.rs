@@ -1,7 +1,11 @@
 //! What the server itself writes into an object's metadata: times, the uid and the field managers.
 
+use std::borrow::Cow;
+use std::sync::{LazyLock, OnceLock};
+
 use jiff::Timestamp;
 use kijabi_common::{clock, rng};
+use kijabi_meta::catalogue::KINDS;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::managed::{Rules, Write};
 use kijabi_meta::{codec, objectmeta};
@@ -45,7 +49,16 @@ pub(crate) fn fill_metadata(object: &mut Value) {
 }
 
 /// The empty object of a kind in normal form.
-pub(crate) fn empty(kind: &Kind) -> Value {
+pub(crate) fn empty(kind: &Kind) -> Cow<'static, Value> {
+    static BUILT_IN: LazyLock<Vec<OnceLock<Value>>> =
+        LazyLock::new(|| vec![OnceLock::new(); KINDS.len()]);
+    match KINDS.iter().zip(&*BUILT_IN).find(|(known, _)| std::ptr::eq(*known, kind)) {
+        Some((_, kept)) => Cow::Borrowed(kept.get_or_init(|| new_empty(kind))),
+        None => Cow::Owned(new_empty(kind)),
+    }
+}
+
+fn new_empty(kind: &Kind) -> Value {
     let mut object = codec::normalized(Value::Object(Map::new()), kind.schema_type());
     object["kind"] = kind.kind.into();
     object["apiVersion"] = kind.api_version().into();

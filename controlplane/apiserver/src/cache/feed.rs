@@ -154,7 +154,8 @@ impl WatchCache {
 
     /// Takes in changes until the watch fails, or until the cache may rest again.
     async fn follow(&self) -> Result<(), StoreError> {
-        let mut feed = Feed::open(&self.client, &self.range, self.revision()).await?;
+        let feed = Feed::open(&self.client, &self.range, self.revision()).await?;
+        let mut feed = feed.without_copies();
         while !self.retire(clock::now()) {
             tokio::select! {
                 item = feed.next() => self.take(item?),

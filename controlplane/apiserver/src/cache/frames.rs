@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kijabi_common::clock::Instant;
 use kijabi_meta::kind::KindRef;
 use parking_lot::Mutex;
 
 use super::{Event, EventKind};
-use crate::limits::{CACHE_FRAMED_BYTES_MAX, CACHE_FRAMED_EVENTS_MAX};
+use crate::limits::{CACHE_FRAMED_AGE_MAX, CACHE_FRAMED_BYTES_MAX, CACHE_FRAMED_EVENTS_MAX};
 
 /// A form that events are sent in.
 #[derive(Clone, Debug)]
@@ -98,6 +99,13 @@ impl Framed {
         }
     }
 
+    /// Drops the frames that all watchers who keep up have had.
+    pub(super) fn expire(&mut self, now: Instant) {
+        while self.events.front().is_some_and(|oldest| now - oldest.at > CACHE_FRAMED_AGE_MAX) {
+            self.pop();
+        }
+    }
+
     fn pop(&mut self) {
         if let Some(event) = self.events.pop_front() {
             self.bytes -= event.shown_bytes();
@@ -111,6 +119,18 @@ mod tests {
     use kijabi_meta::catalogue;
 
     use super::*;
+    use crate::storage::Revision;
+
+    #[test]
+    fn frames_are_kept_for_a_time() {
+        let (mut framed, event) =
+            (Framed::default(), Arc::new(Event::new(Revision(1), None, None)));
+        framed.push(&event);
+        for (age, is_kept) in [(CACHE_FRAMED_AGE_MAX, true), (CACHE_FRAMED_AGE_MAX * 2, false)] {
+            framed.expire(event.at + age);
+            assert_eq!(event.frames.0.lock().is_some(), is_kept);
+        }
+    }
 
     #[test]
     fn a_frame_is_written_once_for_each_form() {

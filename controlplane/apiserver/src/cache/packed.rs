@@ -29,6 +29,8 @@ pub(super) struct Packed {
 pub(super) struct Packer {
     dictionary: Option<Arc<Entry>>,
     uses: usize,
+    /// The state that was packed last.
+    last: Option<Arc<Packed>>,
 }
 
 impl Version {
@@ -60,11 +62,16 @@ impl Packer {
         let dictionary = self.dictionary.get_or_insert_with(|| successor.unwrap_or(entry).clone());
         let json = delta::make(dictionary.encoded.bytes(), entry.encoded.bytes());
         let mut outline = with_json(entry, Vec::new());
-        if let Some(successor) = successor.filter(|successor| successor.labels == entry.labels) {
-            outline.labels = successor.labels.clone();
+        let mut others =
+            self.last.iter().map(|last| &last.outline).chain(successor.map(Arc::as_ref));
+        if let Some(other) = others.clone().find(|other| other.labels == entry.labels) {
+            outline.labels = other.labels.clone();
+        }
+        if let Some(other) = others.find(|other| other.fields == entry.fields) {
+            outline.fields = other.fields.clone();
         }
         let (json, dictionary) = (json.as_slice().into(), dictionary.clone());
-        Version::Packed(Arc::new(Packed { outline, json, dictionary }))
+        Version::Packed(self.last.insert(Arc::new(Packed { outline, json, dictionary })).clone())
     }
 }
 

@@ -93,6 +93,7 @@ impl Window {
 
     /// Drops what is too much or too old; returns the revision of the last that it dropped.
     pub(super) fn shrink(&mut self, now: Instant) -> Option<Revision> {
+        self.framed.expire(now);
         let mut dropped = None;
         while let Some(at) =
             self.old.front().map(|old| old.at).or_else(|| self.young.front().map(|it| it.at))

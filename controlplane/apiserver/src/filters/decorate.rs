@@ -27,7 +27,8 @@ pub(super) fn audit_id(headers: &HeaderMap) -> HeaderValue {
     let mut random = [0; 16];
     kijabi_common::rng::fill(&mut random);
     let id = uuid::Builder::from_random_bytes(random).into_uuid();
-    HeaderValue::from_str(&id.to_string()).expect("a uuid is plain ASCII")
+    let mut text = uuid::Uuid::encode_buffer();
+    HeaderValue::from_str(id.hyphenated().encode_lower(&mut text)).expect("a uuid is plain ASCII")
 }
 
 pub(super) fn decorate(
@@ -36,7 +37,10 @@ pub(super) fn decorate(
     warnings: &Warnings,
 ) -> Response {
     let headers = response.headers_mut();
-    headers.insert(AUDIT_ID, audit_id.clone());
+    let mut audit_id = audit_id.clone();
+    // So HTTP/2 keeps it out of its table, from which it would push the values that do come again.
+    audit_id.set_sensitive(true);
+    headers.insert(AUDIT_ID, audit_id);
     if !headers.contains_key(CACHE_CONTROL) {
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
     }

@@ -98,9 +98,11 @@ impl Handlers {
             call.kind.drop_disabled_fields(&mut object, &Value::Null);
             call.kind.rules().prepare_create(&mut object);
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
-            call.kind.rules().record_requester(&mut object, &user_info(&call.user));
+            if call.kind.kind == "CertificateSigningRequest" {
+                call.kind.rules().record_requester(&mut object, &user_info(&call.user));
+            }
             let name = meta(&object, "name").to_owned();
-            match self.store_new(call, options, object, has_version).await {
+            match self.store_new(call, options, &shown, object, has_version).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
                     if tries_left == 0 {
                         return Err(ApiError::generate_name_conflict(call.resource(), &name));
@@ -117,6 +119,7 @@ impl Handlers {
         &self,
         call: &Call,
         options: &WriteOptions,
+        shown_options: &Value,
         mut object: Value,
         has_version: bool,
     ) -> Result<Written, ApiError> {
@@ -135,9 +138,8 @@ impl Handlers {
         for text in call.kind.rules().warnings(&object, None) {
             call.warnings.add(text);
         }
-        let shown = options.for_create();
         let attributes = call.attributes(Operation::Create, &name, None, options.dry_run);
-        let attributes = attributes.with_options(&shown);
+        let attributes = attributes.with_options(shown_options);
         self.admission().validate(&attributes, Some(&object)).await?;
         let key = Registry::key(&call.kind, &call.namespace, &name)?;
         if options.dry_run {
@@ -199,7 +201,8 @@ fn generated_name(base: &str) -> String {
 
 /// The same owner twice is one owner; the client is told.
 pub(super) fn deduplicate_owners(call: &Call, object: &mut Value) {
-    let Some(owners) = object["metadata"]["ownerReferences"].as_array() else { return };
+    let owners = object["metadata"]["ownerReferences"].as_array();
+    let Some(owners) = owners.filter(|owners| owners.len() > 1) else { return };
     let mut once: Vec<Value> = Vec::with_capacity(owners.len());
     let mut doubled = Vec::new();
     for owner in owners {

@@ -53,7 +53,7 @@ impl EventWriter {
     fn frame(&mut self, event: &WatchedEvent) -> Bytes {
         let headers = std::mem::take(&mut self.headers);
         let write = || {
-            let mut out = BytesMut::with_capacity(event.entry.encoded.bytes().len() + AROUND_BYTES);
+            let mut out = BytesMut::new();
             self.event(&mut out, event, headers);
             out.freeze()
         };
@@ -141,6 +141,7 @@ impl EventWriter {
 }
 
 fn put_json(out: &mut BytesMut, event_type: &str, object: &[&[u8]]) {
+    out.reserve(object.iter().map(|part| part.len()).sum::<usize>() + AROUND_BYTES);
     out.put_slice(b"{\"type\":\"");
     out.put_slice(event_type.as_bytes());
     out.put_slice(b"\",\"object\":");
