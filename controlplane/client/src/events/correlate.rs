@@ -266,6 +266,17 @@ mod tests {
     }
 
     #[test]
+    fn components_choose_different_names_in_the_same_millisecond() {
+        let name = |()| {
+            let (mut correlator, now) =
+                (Correlator::new(EventApi::Core), kijabi_common::clock::now());
+            correlator.correlate(note("a", "m"), now, Timestamp::UNIX_EPOCH).unwrap().name
+        };
+        let names = [(); 4].map(name);
+        assert!(names.iter().any(|name| *name != names[0]), "{names:?}");
+    }
+
+    #[test]
     fn names_stay_valid() {
         assert_eq!(event_name("web", 0xabc), "web.abc");
         assert_eq!(event_name(&"x".repeat(300), 1).len(), 253);
