@@ -98,9 +98,7 @@ impl Handlers {
             call.kind.drop_disabled_fields(&mut object, &Value::Null);
             call.kind.rules().prepare_create(&mut object);
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
-            if call.kind.kind == "CertificateSigningRequest" {
-                call.kind.rules().record_requester(&mut object, &user_info(&call.user));
-            }
+            call.kind.rules().record_requester(&mut object, &user_info(&call.user));
             let name = meta(&object, "name").to_owned();
             match self.store_new(call, options, &shown, object, has_version).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
