@@ -116,7 +116,8 @@ pub struct ContainerState {
 }
 
 impl PodView {
-    /// The view of a pod's JSON, without spare room in its lists. It shares what recent ones have, too.
+    /// The view of a pod's JSON. It shares its containers and tolerations with recent views that have
+    /// the same.
     pub fn decode(text: &str) -> serde_json::Result<Self> {
         let mut pod: Self = serde_json::from_str(text)?;
         shrink(&mut pod.metadata.owner_references);

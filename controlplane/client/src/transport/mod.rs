@@ -93,7 +93,7 @@ impl Pool {
         self: Arc<Self>,
         mut request: Request<Body>,
     ) -> Result<Response<UnsyncBoxBody<bytes::Bytes, BoxError>>, BoxError> {
-        // As with client-go, HTTP/2 then sends a token once for a connection, not with each request.
+        // HTTP/2 then sends a token once for a connection, not with each request.
         if let Some(token) = request.headers_mut().get_mut(http::header::AUTHORIZATION) {
             token.set_sensitive(false);
         }
