@@ -134,6 +134,29 @@ mod tests {
         }
     }
 
+    /// With many more domains than feasible nodes, the counts are searched and not copied.
+    #[test]
+    fn replicas_are_spread_over_a_few_nodes_among_many() {
+        let named = |number: usize| {
+            let name = format!("w{number}");
+            let labels = json!({"kubernetes.io/hostname": name, "few": (number < 3).to_string()});
+            node(&name, json!({ "labels": labels }))
+        };
+        let nodes: Vec<_> = (0..=3 * super::COPIES_A_SEARCH).map(named).collect();
+        for seed in 0..20 {
+            let mut world = World::of(&nodes).seeded(seed);
+            world.own("web-1", json!({"app": "web"}));
+            for number in 0..9 {
+                let replica = json!({
+                    "labels": {"app": "web"}, "owner": "web-1", "nodeSelector": {"few": "true"}});
+                world.place(&pod(&format!("web-1-{number}"), replica)).unwrap();
+            }
+            let mut used = world.pods_by_node();
+            used.retain(|(_, pods)| *pods > 0);
+            assert_eq!(used, [("w0", 3), ("w1", 3), ("w2", 3)], "seed {seed}");
+        }
+    }
+
     #[test]
     fn pods_of_a_service_are_spread_without_an_owner() {
         let mut world = three();
