@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 const WANTED: [&str; 2] = ["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
 /// Puts the functions that run together next to each other (lld).
 const CODE_ORDER: &str = "code-order.ld";
+/// Gives the compiler its profile.
+const PROFILE_WRAPPER: &str = "rustc-profiled.sh";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -20,8 +22,21 @@ fn main() {
     for argument in WANTED.into_iter().chain([order.as_str()]) {
         if works(&variable("RUSTC"), &flags, Path::new(&variable("OUT_DIR")), argument) {
             println!("cargo::rustc-link-arg-bins={argument}");
+        } else if argument == order {
+            println!(
+                "cargo::warning=this linker refuses {CODE_ORDER}: roles will take more memory"
+            );
         }
     }
+    if !has_profile(&variable("RUSTC")) || !variable("RUSTC_WRAPPER").ends_with(PROFILE_WRAPPER) {
+        println!("cargo::warning=no profile is used (docs/design/building.md): more CPU is needed");
+    }
+}
+
+fn has_profile(rustc: &str) -> bool {
+    let output = Command::new(rustc).arg("-V").output().map(|it| it.stdout).unwrap_or_default();
+    let version = String::from_utf8_lossy(&output);
+    Path::new(&format!("rustc-{}.profdata", version.split(' ').nth(1).unwrap_or_default())).exists()
 }
 
 /// Whether an empty program links with the argument, and runs.

@@ -7,6 +7,7 @@ declare -A packages=(
     [browser]="chromium fonts-dejavu-core"
     [monitoring]="prometheus skopeo"
     [figures]="iperf3 dnsperf"
+    [optimise]="linux-perf"
     [fuzz]="libfuzzer-19-dev"
     [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata"
