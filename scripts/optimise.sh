@@ -19,6 +19,8 @@ profile() {
     env -u RUSTFLAGS cargo rustc --config "target.$host.rustflags='-Cprofile-generate'" --target "$host" \
         --target-dir "$counting" --release --locked -p kijabi --bin kijabi -- "-Clink-arg=$work/keep_counts.o"
     KIJABI_BINARY=$counting/$host/release/kijabi scripts/cluster-tests.sh tool release_profile "$profdata"
+    # Cargo notices a profile that has changed, but not one that a compiler did not have before.
+    cargo clean --release
 }
 
 order() {
