@@ -1,4 +1,5 @@
 //! Asks the linker for a smaller and faster program in optimised builds, as far as it and the C library can.
+//! Warns if such a build lacks the compiler's profile or the order of its code.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -29,7 +30,9 @@ fn main() {
         }
     }
     if !has_profile(&variable("RUSTC")) || !variable("RUSTC_WRAPPER").ends_with(PROFILE_WRAPPER) {
-        println!("cargo::warning=no profile is used (docs/design/building.md): more CPU is needed");
+        println!(
+            "cargo::warning=the program will be slower: see docs/design/building.md#the-profile"
+        );
     }
 }
 

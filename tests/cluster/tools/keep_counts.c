@@ -1,5 +1,6 @@
 /* Linked into a program that is built with -Cprofile-generate. Such a program writes its counts when it
- * exits, but loads kill their servers: so this writes them to $KEEP_COUNTS/PID.profraw while it runs. */
+ * exits, but loads kill their servers: so this writes them to $KEEP_COUNTS/PID.profraw while it runs.
+ * The processes of one load must share a PID namespace, or they overwrite each other's files. */
 #include <limits.h>
 #include <pthread.h>
 #include <stdio.h>
