@@ -48,6 +48,11 @@ impl Index {
         self.tree.get(key)?.current()
     }
 
+    /// The same, and spares [`Index::record`] its search.
+    pub(crate) fn about_to_change(&mut self, key: &[u8]) -> Option<Current> {
+        self.tree.about_to_change(key)?.current()
+    }
+
     /// Records a change, in the order of the rows. Of a deletion, the creation and the version do
     /// not matter.
     pub(crate) fn record(

@@ -4,7 +4,6 @@
 //! records. Must not know: requests. A newcomer's trap: the current revision is stored by itself;
 //! it must not be derived from the last row, which compaction may delete (etcd#17780).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -28,8 +27,8 @@ pub(crate) struct Mvcc {
     /// Invariant (REV-1): grows by one per mutating command.
     pub(super) revision: i64,
     pub(super) compaction: Compaction,
-    /// Rows of the batch being applied: they are not in the state yet.
-    pub(super) overlay: HashMap<Row, Bytes>,
+    /// Rows of the batch being applied: they are not in the state yet. They come in order.
+    pub(super) overlay: Vec<(Row, Bytes)>,
     /// Bytes of previous values that the events of one entry may hold.
     event_bytes_max: usize,
     /// What is left of them for the entry being applied.
@@ -61,7 +60,7 @@ impl Rows for Mvcc {
             return state.records(rows);
         }
         let mut records: Vec<Option<Bytes>> =
-            rows.iter().map(|row| self.overlay.get(row).cloned()).collect();
+            rows.iter().map(|row| self.in_overlay(*row)).collect();
         let (places, missing): (Vec<usize>, Vec<Row>) =
             rows.iter().enumerate().filter(|(at, _)| records[*at].is_none()).unzip();
         for (place, record) in places.into_iter().zip(state.records(&missing)?) {
@@ -89,7 +88,7 @@ impl Mvcc {
             leased(&key, lease);
         }
         let revision = stored.max(newest).max(compaction.scheduled());
-        let overlay = HashMap::new();
+        let overlay = Vec::new();
         let event_bytes_max = EVENT_PREVIOUS_BYTES_MAX;
         let event_bytes_left = event_bytes_max;
         Ok(Self { state, index, revision, compaction, overlay, event_bytes_max, event_bytes_left })
@@ -155,10 +154,15 @@ impl Mvcc {
         self.index.visit_current(range, visit);
     }
 
+    fn in_overlay(&self, row: Row) -> Option<Bytes> {
+        let at = self.overlay.binary_search_by_key(&row, |(row, _)| *row).ok()?;
+        Some(self.overlay[at].1.clone())
+    }
+
     /// One record as a key-value pair.
     pub(crate) fn record(&self, row: Row) -> Result<KeyValue, StateError> {
-        if let Some(record) = self.overlay.get(&row) {
-            return decode(record.clone());
+        if let Some(record) = self.in_overlay(row) {
+            return decode(record);
         }
         match self.state.get_record(&row.key(), row.large.0)? {
             Some(record) => decode(record),

@@ -20,6 +20,8 @@ const BRANCH_LEAVES: usize = if cfg!(test) { 4 } else { 256 };
 pub(super) struct Tree {
     branches: Vec<Branch>,
     keys: usize,
+    /// Where the keys were that changed last, the latest first. They may have moved since.
+    changed: [Place; 2],
 }
 
 #[derive(Debug)]
@@ -44,7 +46,7 @@ struct Tally {
 }
 
 /// Where a key is, or would be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Place {
     branch: usize,
     leaf: usize,
@@ -110,13 +112,14 @@ impl Tree {
         // Not full, so that the first keys that are added do not split every leaf.
         let leaves = in_chunks(counted, LEAF_KEYS / 4 * 3).map(Leaf::of);
         let branches = in_chunks(leaves, BRANCH_LEAVES / 4 * 3).map(Branch::of).collect();
-        Self { branches, keys }
+        Self { branches, keys, ..Self::default() }
     }
 
     /// One tree of several, whose keys come one after the other.
     pub(super) fn of(trees: Vec<Self>) -> Self {
         let keys = trees.iter().map(Self::len).sum();
-        Self { branches: trees.into_iter().flat_map(|tree| tree.branches).collect(), keys }
+        let branches = trees.into_iter().flat_map(|tree| tree.branches).collect();
+        Self { branches, keys, ..Self::default() }
     }
 
     /// How many keys there are, dead ones included.
@@ -125,13 +128,32 @@ impl Tree {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let place = self.locate(key).ok()?;
-        self.branches[place.branch].leaves[place.leaf].entries.get(place.entry)
+        self.at(self.locate(key).ok()?)
+    }
+
+    /// The same for a key whose change is recorded next.
+    pub(super) fn about_to_change(&mut self, key: &[u8]) -> Option<&Entry> {
+        let place = self.locate_changing(key).ok()?;
+        self.at(place)
+    }
+
+    fn at(&self, place: Place) -> Option<&Entry> {
+        self.branches.get(place.branch)?.leaves.get(place.leaf)?.entries.get(place.entry)
+    }
+
+    /// A write looks for its key twice, and some keys are part of every transaction.
+    fn locate_changing(&mut self, key: &[u8]) -> Result<Place, Place> {
+        let is_it = |place: &Place| self.at(*place).is_some_and(|entry| *entry.key == *key);
+        let place = self.changed.into_iter().find(is_it).map_or_else(|| self.locate(key), Ok)?;
+        if place != self.changed[0] {
+            self.changed = [place, self.changed[0]];
+        }
+        Ok(place)
     }
 
     /// Records a change of a key, which may be new.
     pub(super) fn record(&mut self, key: &[u8], stored: Stored, created: i64, version: i64) {
-        let place = match self.locate(key) {
+        let place = match self.locate_changing(key) {
             Ok(place) => {
                 let entry =
                     &mut self.branches[place.branch].leaves[place.leaf].entries[place.entry];

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kijabi_base::check;
 use kijabi_proto::mvccpb::{Event, KeyValue, event::EventType};
-use prost::Message as _;
+use prost::{Message as _, encoding};
 
 use super::history::deletion;
 use super::key_range::KeyRange;
 use super::row::Row;
-use super::store::{Mvcc, decode};
+use super::store::Mvcc;
 use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::outcome::RevisionEvents;
@@ -78,7 +78,7 @@ impl<'a> Write<'a> {
         lease: LeaseId,
         wanted: bool,
     ) -> Result<Option<KeyValue>, StateError> {
-        let current = self.mvcc.index.current(key);
+        let current = self.mvcc.index.about_to_change(key);
         let previous = match current {
             Some(current) => self.previous(current.row, wanted)?,
             None => None,
@@ -96,8 +96,7 @@ impl<'a> Write<'a> {
         };
         let record = Bytes::from(kv.encode_to_vec());
         self.mvcc.index.record(key, row, record.len(), created, version);
-        // Decoded again so that the event holds slices of the record and not of the whole request.
-        let kv = decode(record.clone())?;
+        let kv = within(&record, &kv);
         self.store(row, record);
         self.leases.attach(key, lease);
         let prev_kv = match previous.clone() {
@@ -180,7 +179,7 @@ impl<'a> Write<'a> {
     }
 
     fn store(&mut self, row: Row, record: Bytes) {
-        self.mvcc.overlay.insert(row, record.clone());
+        self.mvcc.overlay.push((row, record.clone()));
         self.batch.put(Table::Key, row.key(), record);
     }
 
@@ -198,5 +197,39 @@ impl<'a> Write<'a> {
         self.mvcc.revision = revision;
         let Self { events, previous_left_out, .. } = self;
         Some(Arc::new(RevisionEvents { revision, events, previous_left_out }))
+    }
+}
+
+/// The same with slices of its record, so that an event does not keep the whole request.
+fn within(record: &Bytes, kv: &KeyValue) -> KeyValue {
+    // The key is the first field, and the value the last but for the lease. Empty ones are left out.
+    let key_end = if kv.key.is_empty() { 0 } else { encoding::bytes::encoded_len(1, &kv.key) };
+    let lease_bytes = if kv.lease == 0 { 0 } else { encoding::int64::encoded_len(6, &kv.lease) };
+    let before = |end: usize, field: &Bytes| record.slice(end - field.len()..end);
+    let value = before(record.len() - lease_bytes, &kv.value);
+    KeyValue { key: before(key_end, &kv.key), value, ..*kv }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_has_the_key_and_value_of_its_record() {
+        let lengths = [0, 1, 127, 128, 20_000];
+        for (key, value) in lengths.into_iter().flat_map(|key| lengths.map(|value| (key, value))) {
+            for lease in [0, 1, -1, i64::MAX] {
+                let (key, value) = (vec![b'k'; key].into(), vec![b'v'; value].into());
+                let kv = KeyValue {
+                    key,
+                    value,
+                    lease,
+                    create_revision: 1,
+                    mod_revision: 300,
+                    version: 2,
+                };
+                assert_eq!(within(&kv.encode_to_vec().into(), &kv), kv);
+            }
+        }
     }
 }
