@@ -1,25 +1,33 @@
-//! The form events have in responses, made once for all watches unless they are large.
+//! The form events have in responses, made once for all watches if they are small and many want them.
 //!
 //! Owns: encoding. Must not know: who watches. A newcomer's trap: a previous value is the last field
 //! of an event, so an event for a watch that wants it is the one for all others and a piece more.
 
-use std::borrow::Cow;
 use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kijabi_machine::RevisionEvents;
 use kijabi_proto::mvccpb::Event;
 use prost::Message as _;
-use prost::encoding::encode_varint;
+use prost::encoding::{encode_varint, int32, message};
 
 /// An event whose values have more bytes is encoded for each watch: that is mostly copying them,
 /// which has to be done anyway, and they are not held twice.
 const SHARED_VALUE_BYTES_MAX: usize = 512;
+/// So are the first events that watches take of a revision: for a few, a shared form costs more.
+const UNSHARED_PARTS: usize = 3;
+/// The fields of an event.
+const TYPE_TAG: u32 = 1;
+const KV_TAG: u32 = 2;
+const PREVIOUS_TAG: u32 = 3;
 
-/// The events of one revision, encoded when the first watch wants one of them.
+/// The events of one revision, encoded when enough watches want them.
 #[derive(Debug)]
 pub(crate) struct Encoded {
     events: Arc<RevisionEvents>,
+    /// How many parts were made, up to [`UNSHARED_PARTS`].
+    parts: AtomicUsize,
     wire: OnceLock<Wire>,
 }
 
@@ -35,20 +43,35 @@ struct Wire {
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     revision: Arc<Encoded>,
-    number: usize,
+    /// Its length when it is encoded.
+    bytes: usize,
+    number: u32,
     with_previous: bool,
+    is_shared: bool,
 }
 
 // === impl Encoded ===
 
 impl Encoded {
     pub(crate) fn new(events: Arc<RevisionEvents>) -> Self {
-        Self { events, wire: OnceLock::new() }
+        Self { events, parts: AtomicUsize::new(0), wire: OnceLock::new() }
     }
 
     /// One of the events, by its number.
     pub(super) fn part(self: &Arc<Self>, number: usize, with_previous: bool) -> Part {
-        Part { revision: Arc::clone(self), number, with_previous }
+        let (event, parts) = (&self.events.events[number], self.parts.load(Ordering::Relaxed));
+        // A count that is lost between threads only puts the sharing off.
+        if parts < UNSHARED_PARTS {
+            self.parts.store(parts + 1, Ordering::Relaxed);
+        }
+        let is_shared = parts >= UNSHARED_PARTS && !is_large(event);
+        let bytes = if is_shared {
+            self.bytes(number, with_previous).len()
+        } else {
+            event.encoded_len() - if with_previous { 0 } else { previous_bytes(event) }
+        };
+        let number = u32::try_from(number).expect("a row numbers the events with 32 bits");
+        Part { revision: Arc::clone(self), bytes, number, with_previous, is_shared }
     }
 
     /// The bytes of an event that is not large.
@@ -76,13 +99,8 @@ impl Wire {
             if is_large(event) {
                 return (bytes.len(), bytes.len());
             }
-            let Event { r#type, kv, prev_kv } = event;
-            let plain = Event { r#type: *r#type, kv: kv.clone(), prev_kv: None };
-            plain.encode_raw(&mut bytes);
-            let end = bytes.len();
-            let previous = Event { r#type: 0, kv: None, prev_kv: prev_kv.clone() };
-            previous.encode_raw(&mut bytes);
-            (end, bytes.len())
+            event.encode_raw(&mut bytes);
+            (bytes.len() - previous_bytes(event), bytes.len())
         });
         let ends = ends.collect();
         Self { bytes, ends }
@@ -94,35 +112,36 @@ fn is_large(event: &Event) -> bool {
     values.sum::<usize>() > SHARED_VALUE_BYTES_MAX
 }
 
+/// What the previous value takes at the end of an encoded event.
+fn previous_bytes(event: &Event) -> usize {
+    event.prev_kv.as_ref().map_or(0, |kv| message::encoded_len(PREVIOUS_TAG, kv))
+}
+
 // === impl Part ===
 
 impl Part {
     /// Bytes of the event when it is encoded.
     pub(super) fn encoded_len(&self) -> usize {
-        match self.large() {
-            Some(event) => event.encoded_len(),
-            None => self.revision.bytes(self.number, self.with_previous).len(),
-        }
+        self.bytes
     }
 
     /// Adds the event, encoded, behind its length.
     pub(super) fn put(&self, wire: &mut Vec<u8>) {
-        if let Some(event) = self.large() {
-            encode_varint(event.encoded_len() as u64, wire);
-            return event.encode_raw(wire);
+        encode_varint(self.bytes as u64, wire);
+        let number = self.number as usize;
+        if self.is_shared {
+            return wire.extend_from_slice(self.revision.bytes(number, self.with_previous));
         }
-        let bytes = self.revision.bytes(self.number, self.with_previous);
-        encode_varint(bytes.len() as u64, wire);
-        wire.extend_from_slice(bytes);
-    }
-
-    /// The event as this watch gets it, if it is a large one.
-    fn large(&self) -> Option<Cow<'_, Event>> {
-        let event = Some(&self.revision.events.events[self.number]).filter(|it| is_large(it))?;
-        if self.with_previous || event.prev_kv.is_none() {
-            return Some(Cow::Borrowed(event));
+        let Event { r#type, kv, prev_kv } = &self.revision.events.events[number];
+        if *r#type != 0 {
+            int32::encode(TYPE_TAG, r#type, wire);
         }
-        Some(Cow::Owned(Event { r#type: event.r#type, kv: event.kv.clone(), prev_kv: None }))
+        if let Some(kv) = kv {
+            message::encode(KV_TAG, kv, wire);
+        }
+        if let Some(kv) = prev_kv.as_ref().filter(|_| self.with_previous) {
+            message::encode(PREVIOUS_TAG, kv, wire);
+        }
     }
 }
 
@@ -147,21 +166,20 @@ mod tests {
         let value = vec![7; SHARED_VALUE_BYTES_MAX].into();
         let large = Event { kv: Some(KeyValue { value, ..kv("a", 2) }), ..put.clone() };
         let events = vec![put, large, new, delete];
-        let encoded = Arc::new(Encoded::new(Arc::new(RevisionEvents {
-            revision: 2,
-            events: events.clone(),
-            previous_left_out: false,
-        })));
-        for (number, event) in events.iter().enumerate() {
-            let read = |with_previous| {
-                let (part, mut wire) = (encoded.part(number, with_previous), Vec::new());
-                part.put(&mut wire);
-                let read = Event::decode_length_delimited(&wire[..]).unwrap();
-                assert_eq!(part.encoded_len(), read.encoded_len());
-                read
-            };
-            assert_eq!(read(true), *event);
-            assert_eq!(read(false), Event { prev_kv: None, ..event.clone() });
+        let revision = Arc::new(RevisionEvents { revision: 2, events, previous_left_out: false });
+        for (number, event) in revision.events.iter().enumerate() {
+            for (with_previous, prev_kv) in [(true, event.prev_kv.clone()), (false, None)] {
+                let expected = Event { prev_kv, ..event.clone() };
+                let encoded = Arc::new(Encoded::new(Arc::clone(&revision)));
+                for earlier in 0..=UNSHARED_PARTS {
+                    let (part, mut wire) = (encoded.part(number, with_previous), Vec::new());
+                    part.put(&mut wire);
+                    assert_eq!(wire, expected.encode_length_delimited_to_vec());
+                    assert_eq!(part.encoded_len(), expected.encoded_len());
+                    let is_shared = earlier == UNSHARED_PARTS && !is_large(event);
+                    assert_eq!(encoded.wire.get().is_some(), is_shared);
+                }
+            }
         }
     }
 }
