@@ -28,6 +28,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Before each message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
+/// With HTTP/2's own 16 KiB, each side makes a system call for every few objects of a list or a watch.
+const FRAME_BYTES_MAX: u32 = 120 << 10;
 
 /// A connection for generated clients and for [`Link::unary`]. Cloning shares it.
 #[derive(Clone, Debug)]
@@ -91,6 +93,7 @@ impl Link {
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
+            .max_frame_size(FRAME_BYTES_MAX)
             .keep_alive_interval(KEEPALIVE_PERIOD)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         let (sender, connection) = builder.handshake(stream).await?;
