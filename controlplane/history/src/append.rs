@@ -1,5 +1,6 @@
 //! Records changes. What is stored depends on the changes alone, so every API server has the same.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::MutexGuard;
@@ -7,12 +8,15 @@ use prost::Message;
 use rocksdb::DBPinnableSlice;
 
 use crate::database::{below, in_order};
-use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
+use crate::keys::Key;
+use crate::latest::Latest;
+use crate::limits::{
+    CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE,
+    RECORD_EDITS_BYTES_MAX,
+};
+use crate::pending::Pending;
 use crate::stored::{Extent, FORMAT, Head, Indexed, Record, Usage};
 use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, keys};
-
-/// What a write batch takes for an entry beside its key and value, and some to spare.
-const ENTRY_BYTES: usize = 16;
 
 /// A new state of an object, or its removal.
 #[derive(Clone, Debug, Default)]
@@ -32,14 +36,16 @@ pub struct Change<'a> {
 /// Changes that are written together or not at all.
 pub struct Batch<'a> {
     pub(crate) history: &'a History,
-    pending: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Its lock makes this the only writer.
+    pub(crate) pending: MutexGuard<'a, Pending>,
     /// What the database has, as far as it was read ahead.
-    pub(crate) known: HashMap<Vec<u8>, Option<DBPinnableSlice<'a>>>,
+    pub(crate) known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
+    /// For the next head that is read: the last one's buffer is still in the processor's cache.
+    pub(crate) spare: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
     extent: Option<Extent>,
     /// Whose erased records must leave the files, too.
     erased: Vec<ObjectId>,
-    _writer: MutexGuard<'a, ()>,
 }
 
 impl std::fmt::Debug for Batch<'_> {
@@ -51,11 +57,14 @@ impl std::fmt::Debug for Batch<'_> {
 impl History {
     /// Begins a write.
     pub fn batch(&self) -> Batch<'_> {
+        let mut pending = self.writer.lock();
+        // The batch before may have been given up.
+        pending.clear();
         Batch {
-            _writer: self.writer.lock(),
             history: self,
-            pending: BTreeMap::new(),
+            pending,
             known: HashMap::new(),
+            spare: Cell::default(),
             namespaces: BTreeMap::new(),
             extent: None,
             erased: Vec::new(),
@@ -78,31 +87,36 @@ impl Batch<'_> {
     /// Records a change, unless it changes nothing or is a heartbeat.
     pub fn record(&mut self, change: &Change<'_>) -> Result<(), Error> {
         let id = &change.id;
-        let mut record = Record {
-            author: change.author.map(|author| Author { time: 0, ..author.clone() }),
-            missing_since: change.missing_since,
-            ..Record::default()
-        };
-        let Some(latest) = self.state(id)? else {
-            if change.object.is_none() {
-                return Ok(());
-            }
+        let mut record = Record { missing_since: change.missing_since, ..Record::default() };
+        if let Some(latest) = self.state(id)? {
+            self.record_after(&latest, change, record)?;
+            self.spare.set(latest.into_buffer());
+        } else if change.object.is_some() {
             record.set_operation(Operation::Created);
-            let (Position { time, revision }, _) = self.add(id, change.at, &record, false);
-            let head = Head { time, revision, ..Head::default() };
-            return self.set_head(id, None, change.object, &head);
-        };
+            let (Position { time, revision }, _) = self.add(change, &record, change.author, false);
+            self.set_head(id, None, change.object, &Head { time, revision, ..Head::default() })?;
+        }
+        Ok(())
+    }
+
+    fn record_after(
+        &mut self,
+        latest: &Latest,
+        change: &Change<'_>,
+        mut record: Record,
+    ) -> Result<(), Error> {
+        let id = &change.id;
         let (mut head, before) = (latest.head.without_object(), &latest.head.object[..]);
         record.revision_before = head.revision;
         let Some(after) = change.object else {
             record.set_operation(Operation::Deleted);
             record.before = self.difference(id, &[], before)?;
-            self.add(id, change.at, &record, false);
-            return self.set_head(id, Some(&latest), None, &head);
+            self.add(change, &record, change.author, false);
+            return self.set_head(id, Some(latest), None, &head);
         };
         if head.revision == change.at.revision || !after.is_empty() && after == before {
             // It may have been written to be encrypted with another key.
-            return self.set_head(id, Some(&latest), Some(after), &head);
+            return self.set_head(id, Some(latest), Some(after), &head);
         }
         if self.history.content.is_heartbeat(id, before, after) {
             return Ok(());
@@ -116,13 +130,14 @@ impl Batch<'_> {
         // The record that was merged may have been the one that began a tail.
         let tail = if is_over { None } else { latest.tail_to(after) };
         let begins_tail = tail.is_some() && !latest.has_tail();
-        let (Position { time, revision }, bytes) = self.add(id, change.at, &record, begins_tail);
+        let author = change.author.filter(|_| merged.is_none());
+        let (Position { time, revision }, bytes) = self.add(change, &record, author, begins_tail);
         let chain = if record.is_relative { head.chain + 1 } else { 0 };
         let head = Head { time, revision, chain, spent: head.spent + bytes, object: Vec::new() };
         let Some(object) = tail else {
-            return self.set_head(id, Some(&latest), Some(after), &head);
+            return self.set_head(id, Some(latest), Some(after), &head);
         };
-        self.put(id.tail(), Some(head.encode_with(&object)));
+        self.pending.put(&id.tail(), |bytes| head.encode_with(&object, bytes));
         Ok(())
     }
 
@@ -148,16 +163,15 @@ impl Batch<'_> {
         record: &mut Record,
     ) -> Result<Option<Vec<u8>>, Error> {
         let at = Position { time: head.time, revision: head.revision };
-        let last = self.get::<Record>(&id.record(at))?;
+        let last = self.get(&id.record(at), |bytes| Ok(Record::decode(bytes)?))?;
         let Some(last) = last.filter(|last| last.operation() == Operation::Updated) else {
             return Ok(None);
         };
         let before = self.history.undo(id, latest, &last)?;
         record.revision_before = last.revision_before;
         record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };
-        record.author = None;
         head.chain = if last.is_relative { head.chain.saturating_sub(1) } else { CHAIN_MAX };
-        let bytes = size(id, &last);
+        let bytes = size(id, last.encoded_len());
         self.remove(id, at, bytes);
         head.spent = head.spent.saturating_sub(bytes);
         Ok(Some(before))
@@ -174,13 +188,12 @@ impl Batch<'_> {
         }
         while let Some((rest, value)) = below(&cursor, &prefix)? {
             if let Some(at) = Position::of_bytes(rest) {
-                self.remove(id, at, size(id, &Record::decode(value)?));
+                self.remove(id, at, size(id, value.len()));
             }
             cursor.next();
         }
-        let author = change.author.map(|author| Author { time: 0, ..author.clone() });
         let operation = Operation::Erased.into();
-        self.add(id, change.at, &Record { operation, author, ..Record::default() }, false);
+        self.add(change, &Record { operation, ..Record::default() }, change.author, false);
         self.erased.push(id.clone());
         self.fold(id).map(drop)
     }
@@ -210,29 +223,18 @@ impl Batch<'_> {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        let room = |(key, value): (&Vec<u8>, &Option<Vec<u8>>)| {
-            key.len() + value.as_ref().map_or(0, Vec::len) + ENTRY_BYTES
-        };
         self.known.clear();
-        let mut batch =
-            rocksdb::WriteBatch::with_capacity_bytes(self.pending.iter().map(room).sum());
-        for (key, value) in std::mem::take(&mut self.pending) {
-            match value {
-                Some(value) => batch.put(key, value),
-                None => batch.delete(key),
-            }
-        }
         for (namespace, usage) in &self.namespaces {
             if *usage == Usage::default() {
-                batch.delete(keys::usage(namespace));
+                self.pending.delete(&keys::usage(namespace));
             } else {
-                batch.put(keys::usage(namespace), usage.encode_to_vec());
+                self.pending.put(&keys::usage(namespace), |bytes| usage.encode_raw(bytes));
             }
         }
         if let Some(extent) = &self.extent {
-            batch.put(keys::EXTENT, extent.encode_to_vec());
+            self.pending.put(keys::EXTENT, |bytes| extent.encode_raw(bytes));
         }
-        self.history.write(batch)?;
+        self.history.write(self.pending.take())?;
         let mut totals = self.history.totals.write();
         for (namespace, usage) in std::mem::take(&mut self.namespaces) {
             let before = if usage == Usage::default() {
@@ -247,68 +249,69 @@ impl Batch<'_> {
     }
 
     /// Reads keys ahead, and says which are there.
-    pub(crate) fn read(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<bool>, Error> {
+    pub(crate) fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
         let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
         self.known.extend(keys.into_iter().zip(values));
         Ok(found)
     }
 
-    /// `None` removes the key.
-    pub(crate) fn put(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.pending.insert(key, value);
-    }
-
-    pub(crate) fn get<T: Message + Default>(&self, key: &[u8]) -> Result<Option<T>, Error> {
-        let pending = self.pending.get(key).map(Option::as_deref);
-        let decoded = match pending.or_else(|| self.known.get(key).map(Option::as_deref)) {
-            Some(value) => value.map(T::decode),
-            None => self.history.db.get_pinned(key)?.as_deref().map(T::decode),
-        };
-        Ok(decoded.transpose()?)
+    /// The value of `key`, with the writes of this batch.
+    pub(crate) fn get<T>(
+        &self,
+        key: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        match self.pending.get(key).or_else(|| self.known.get(key).map(Option::as_deref)) {
+            Some(value) => value.map(decode).transpose(),
+            None => self.history.db.get_pinned(key)?.as_deref().map(decode).transpose(),
+        }
     }
 
     pub(crate) fn usage(&mut self, namespace: &str) -> &mut Usage {
-        let stored = || self.history.totals.read().namespaces.get(namespace).copied();
-        self.namespaces.entry(namespace.into()).or_insert_with(|| stored().unwrap_or_default())
+        if !self.namespaces.contains_key(namespace) {
+            let stored = self.history.totals.read().namespaces.get(namespace).copied();
+            self.namespaces.insert(namespace.into(), stored.unwrap_or_default());
+        }
+        self.namespaces.get_mut(namespace).expect("it was inserted")
     }
 
     fn difference(&self, id: &ObjectId, base: &[u8], state: &[u8]) -> Result<Vec<u8>, Error> {
         if state.is_empty() {
             return Ok(Vec::new());
         }
-        self.history.content.seal(id, delta::make(base, state))
+        self.history.content.seal(id, delta::of_edits(base, state, RECORD_EDITS_BYTES_MAX))
     }
 
     /// Adds a record after all of its namespace; returns where, and its size.
     fn add(
         &mut self,
-        id: &ObjectId,
-        at: Position,
+        Change { id, at, .. }: &Change<'_>,
         record: &Record,
+        author: Option<&Author>,
         begins_tail: bool,
     ) -> (Position, u64) {
-        let (bytes, usage) = (size(id, record), self.usage(&id.namespace));
         // After a restore, revisions may have gone back; then the time must go on.
         let is_behind = at.revision <= record.revision_before;
-        usage.latest = at.time.max(usage.latest + u64::from(is_behind));
-        usage.bytes += bytes;
-        let at = Position { time: usage.latest, ..at };
-        self.pending.insert(id.record(at), Some(record.encode_to_vec()));
-        self.pending.insert(id.index(at), Some(Indexed { bytes, begins_tail }.encode_to_vec()));
+        let time = at.time.max(self.usage(&id.namespace).latest + u64::from(is_behind));
+        let at = Position { time, ..*at };
+        let bytes = size(id, self.pending.put(&id.record(at), |to| record.encode_with(author, to)));
+        self.pending.put(&id.index(at), |to| Indexed { bytes, begins_tail }.encode_raw(to));
+        let usage = self.usage(&id.namespace);
+        (usage.latest, usage.bytes) = (time, usage.bytes + bytes);
         (at, bytes)
     }
 
     pub(crate) fn remove(&mut self, id: &ObjectId, at: Position, bytes: u64) {
         let usage = self.usage(&id.namespace);
         usage.bytes = usage.bytes.saturating_sub(bytes);
-        self.pending.insert(id.record(at), None);
-        self.pending.insert(id.index(at), None);
+        self.pending.delete(&id.record(at));
+        self.pending.delete(&id.index(at));
     }
 }
 
 /// What a record and its entry in the index count against the budget.
-fn size(id: &ObjectId, record: &Record) -> u64 {
+fn size(id: &ObjectId, record_bytes: usize) -> u64 {
     const KEY_BYTES: usize = 48;
-    (record.encoded_len() + id.resource.len() + id.name.len() + KEY_BYTES) as u64
+    (record_bytes + id.resource.len() + id.name.len() + KEY_BYTES) as u64
 }

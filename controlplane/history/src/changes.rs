@@ -76,7 +76,7 @@ impl History {
         let snapshot = self.db.snapshot();
         let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(in_order()));
         let starts = match (&query.object, &query.namespace) {
-            (Some(id), _) => vec![(id.namespace.clone(), id.prefix())],
+            (Some(id), _) => vec![(id.namespace.clone(), id.prefix().to_vec())],
             (None, Some(namespace)) => vec![(namespace.clone(), keys::index(namespace))],
             (None, None) => {
                 let totals = self.totals.read();
@@ -149,7 +149,8 @@ fn previous(
     if cursor.key() == Some(bound) {
         cursor.prev();
     }
-    let prefix = query.object.as_ref().map_or_else(|| keys::index(namespace), ObjectId::prefix);
+    let prefix =
+        query.object.as_ref().map_or_else(|| keys::index(namespace), |id| id.prefix().to_vec());
     let Some((rest, _)) = below(cursor, &prefix)? else { return Ok(None) };
     let (id, at) = match &query.object {
         Some(id) => (id.clone(), Position::of_bytes(rest).unwrap_or_default()),

@@ -17,6 +17,7 @@ use rocksdb::{
 };
 
 use crate::limits::{BLOCK_CACHE_BYTES, BURST_BATCH_BYTES, BURST_LOGGED_BYTES, WRITE_BUFFER_BYTES};
+use crate::pending::Pending;
 use crate::stored::{Extent, FORMAT, Usage};
 use crate::{Content, Error, Gap, keys};
 
@@ -63,7 +64,7 @@ pub struct History {
     pub(crate) settings: Settings,
     pub(crate) content: Box<dyn Content>,
     pub(crate) totals: RwLock<Totals>,
-    pub(crate) writer: Mutex<()>,
+    pub(crate) writer: Mutex<Pending>,
     /// Bytes of the present burst.
     burst: AtomicUsize,
 }
@@ -98,8 +99,9 @@ impl History {
 
     /// Writes the end of a burst to the files, where it outlasts this process and others can read it.
     pub fn settle(&self) -> Result<(), Error> {
-        let _writer = self.writer.lock();
+        let mut pending = self.writer.lock();
         if self.is_unsettled() {
+            *pending = Pending::default();
             self.db.flush()?;
             self.burst.store(0, Ordering::Relaxed);
         }
@@ -121,7 +123,7 @@ impl History {
     /// The values of keys, where they lie in the database's blocks.
     pub(crate) fn get_all(
         &self,
-        keys: &[Vec<u8>],
+        keys: &[keys::Key],
     ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, Error> {
         let family = self.db.cf_handle(FAMILY).expect("it was opened with this");
         Ok(self

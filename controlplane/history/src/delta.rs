@@ -6,8 +6,8 @@
 use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 use prost::encoding::{decode_varint, encode_varint};
 
-use crate::Error;
 use crate::limits::VALUE_BYTES_MAX;
+use crate::{Error, edits};
 
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -25,6 +25,18 @@ pub fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
         encode_varint(packed.len() as u64, &mut delta);
         delta.extend(packed);
     }
+    delta
+}
+
+/// The same, and much faster if a few edits of at most `bytes_max` bytes together make `state`.
+pub(crate) fn of_edits(base: &[u8], state: &[u8], bytes_max: usize) -> Vec<u8> {
+    let is_one_piece = (1..=PIECE_BYTES).contains(&state.len());
+    let packed = is_one_piece.then(|| edits::block(around(base, 0), state, bytes_max));
+    let Some(mut delta) = packed.flatten() else { return make(base, state) };
+    let packed_bytes = delta.len();
+    encode_varint(state.len() as u64, &mut delta);
+    encode_varint(packed_bytes as u64, &mut delta);
+    delta.rotate_left(packed_bytes);
     delta
 }
 
@@ -51,6 +63,7 @@ pub fn apply(base: &[u8], mut delta: &[u8]) -> Result<Vec<u8>, Error> {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::sample::Index;
 
     use super::*;
 
@@ -69,6 +82,13 @@ mod tests {
         #[test]
         fn any_state_comes_back(base in vec(0..4_u8, 0..40_000), state in vec(0..4_u8, 0..40_000)) {
             prop_assert_eq!(apply(&base, &make(&base, &state)).unwrap(), state);
+        }
+
+        #[test]
+        fn an_edit_comes_back_at_every_size(base in vec(any::<u8>(), 0..40_000), at: Index, end: Index) {
+            let mut state = base[..end.index(base.len() + 1)].to_vec();
+            state.insert(at.index(state.len() + 1), 7);
+            prop_assert_eq!(apply(&base, &of_edits(&base, &state, 128)).unwrap(), state);
         }
 
         #[test]

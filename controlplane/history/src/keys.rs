@@ -9,6 +9,8 @@
 //! t namespace 0 time revision resource 0 name          Indexed: the index by time
 //! ```
 
+use smallvec::SmallVec;
+
 use crate::{Error, Position};
 
 pub(crate) const EXTENT: &[u8] = b"e";
@@ -16,6 +18,9 @@ pub(crate) const USAGES: &[u8] = b"n";
 pub(crate) const OBJECTS: &[u8] = b"o";
 const INDEX: &[u8] = b"t";
 const POSITION_BYTES: usize = 16;
+
+/// A key of an object. Each change needs several, and few are too long for the stack.
+pub(crate) type Key = SmallVec<[u8; 128]>;
 
 /// Which object. No part contains a zero byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,36 +35,36 @@ pub struct ObjectId {
 
 impl ObjectId {
     /// What all keys of this object begin with.
-    pub(crate) fn prefix(&self) -> Vec<u8> {
+    pub(crate) fn prefix(&self) -> Key {
         self.key(b"")
     }
 
-    fn key(&self, rest: &[u8]) -> Vec<u8> {
+    fn key(&self, rest: &[u8]) -> Key {
         let [resource, namespace, name] =
             [&self.resource, &self.namespace, &self.name].map(String::as_bytes);
-        [OBJECTS, resource, b"\0", namespace, b"\0", name, b"\0", rest].concat()
+        joined(&[OBJECTS, resource, b"\0", namespace, b"\0", name, b"\0", rest])
     }
 
-    pub(crate) fn head(&self) -> Vec<u8> {
+    pub(crate) fn head(&self) -> Key {
         self.key(b"\xff")
     }
 
-    pub(crate) fn tail(&self) -> Vec<u8> {
+    pub(crate) fn tail(&self) -> Key {
         self.key(b"\xff\x01")
     }
 
     /// The first key after all of this object's.
-    pub(crate) fn end(&self) -> Vec<u8> {
+    pub(crate) fn end(&self) -> Key {
         self.key(b"\xff\xff")
     }
 
-    pub(crate) fn record(&self, at: Position) -> Vec<u8> {
+    pub(crate) fn record(&self, at: Position) -> Key {
         self.key(&at.bytes())
     }
 
-    pub(crate) fn index(&self, at: Position) -> Vec<u8> {
+    pub(crate) fn index(&self, at: Position) -> Key {
         let (resource, name) = (self.resource.as_bytes(), self.name.as_bytes());
-        [INDEX, self.namespace.as_bytes(), b"\0", &at.bytes(), resource, b"\0", name].concat()
+        joined(&[INDEX, self.namespace.as_bytes(), b"\0", &at.bytes(), resource, b"\0", name])
     }
 
     /// The object of a record's or a head's key, and the record's position.
@@ -89,6 +94,18 @@ impl Position {
         let both = u128::from_be_bytes(bytes.try_into().ok()?);
         Some(Self { time: (both >> 64) as u64, revision: both as i64 })
     }
+}
+
+#[inline]
+fn joined(parts: &[&[u8]]) -> Key {
+    let mut key = Key::from_elem(0, parts.iter().map(|part| part.len()).sum());
+    let mut rest = &mut key[..];
+    for part in parts {
+        let (room, after) = rest.split_at_mut(part.len());
+        room.copy_from_slice(part);
+        rest = after;
+    }
+    key
 }
 
 /// True of the keys of heads and tails, and of few others.

@@ -3,7 +3,7 @@
 //! Most changes are small. Writing the whole state for each would fill the write buffers, and every
 //! flush and compaction would compress it again.
 
-use crate::limits::TAIL_SHARE;
+use crate::limits::{TAIL_EDITS_SHARE, TAIL_SHARE};
 use crate::stored::Head;
 use crate::{Batch, Error, History, ObjectId, delta};
 
@@ -23,10 +23,16 @@ impl Latest {
         self.base.is_some()
     }
 
+    /// The buffer that its head was read into.
+    pub(crate) fn into_buffer(self) -> Vec<u8> {
+        self.base.unwrap_or(self.head.object)
+    }
+
     /// The tail that leads to `state`, unless the whole state is to be written.
     pub(crate) fn tail_to(&self, state: &[u8]) -> Option<Vec<u8>> {
         let base = self.base.as_ref().unwrap_or(&self.head.object);
-        let tail = self.is_plain.then(|| delta::make(base, state))?;
+        let edits_bytes_max = state.len() / TAIL_EDITS_SHARE;
+        let tail = self.is_plain.then(|| delta::of_edits(base, state, edits_bytes_max))?;
         (tail.len() < state.len() / TAIL_SHARE).then_some(tail)
     }
 }
@@ -67,8 +73,10 @@ impl Batch<'_> {
 
     /// `None` if the object does not exist.
     pub(crate) fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
-        let Some(head) = self.get(&id.head())? else { return Ok(None) };
-        self.history.latest(id, head, self.get(&id.tail())?).map(Some)
+        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare.take()))?;
+        let Some(head) = head else { return Ok(None) };
+        let tail = self.get(&id.tail(), |bytes| Head::read(bytes, Vec::new()))?;
+        self.history.latest(id, head, tail).map(Some)
     }
 
     /// Writes `state` whole, in place of `latest`; `None` for an object that is gone.
@@ -80,16 +88,16 @@ impl Batch<'_> {
         head: &Head,
     ) -> Result<(), Error> {
         let content = &self.history.content;
-        let value = match state {
-            Some(state) if state.is_empty() || content.is_plain(id, state) => {
-                Some(head.encode_with(state))
-            }
-            Some(state) => Some(head.encode_with(&content.seal(id, state.to_vec())?)),
-            None => None,
-        };
-        self.put(id.head(), value);
+        if let Some(state) = state {
+            let is_sealed = !state.is_empty() && !content.is_plain(id, state);
+            let sealed = is_sealed.then(|| content.seal(id, state.to_vec())).transpose()?;
+            let state = sealed.as_deref().unwrap_or(state);
+            self.pending.put(&id.head(), |bytes| head.encode_with(state, bytes));
+        } else {
+            self.pending.delete(&id.head());
+        }
         if latest.is_some_and(Latest::has_tail) {
-            self.put(id.tail(), None);
+            self.pending.delete(&id.tail());
         }
         Ok(())
     }

@@ -9,11 +9,13 @@ mod changes;
 mod database;
 pub mod delta;
 mod dump;
+mod edits;
 mod expire;
 mod keys;
 mod latest;
 pub mod limits;
 mod past;
+mod pending;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,10 @@
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
+/// Bytes up to which the difference of a record is left as plain edits, without a try to compress it.
+pub const RECORD_EDITS_BYTES_MAX: usize = 128;
+/// The same for a tail, as a part of its state: the next change replaces it.
+pub const TAIL_EDITS_SHARE: usize = 4;
 /// One object may use this part of the budget in a burst; then its changes are merged.
 pub const OBJECT_SHARE: u64 = 64;
 /// That burst, however small the budget is.
@@ -26,6 +30,8 @@ pub const VALUE_BYTES_MAX: usize = 64 << 20;
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
 /// A burst is a row of writes of at least this size.
 pub const BURST_BATCH_BYTES: usize = 64 << 10;
+/// The largest write whose buffer is kept for the next one.
+pub const PENDING_KEPT_BYTES_MAX: usize = 2 << 20;
 /// What a burst writes before its writes skip the database's log: more than a server's start does.
 pub const BURST_LOGGED_BYTES: usize = 1 << 20;
 /// One of the database's two write buffers.

@@ -37,7 +37,7 @@ impl History {
         visit: &mut dyn FnMut(Past) -> bool,
     ) -> Result<(), Error> {
         let (prefix, mut cursor) = (keys::objects(parts), self.db.raw_iterator_opt(in_order()));
-        cursor.seek(after.map_or_else(|| prefix.clone(), |id| id.end().max(prefix.clone())));
+        cursor.seek(after.map(ObjectId::end).as_deref().unwrap_or_default().max(&prefix));
         while let Some(key) = cursor.key().filter(|key| key.starts_with(&prefix)) {
             let (id, first) = ObjectId::of_key(key)?;
             if first.is_some_and(|first| first.time <= time) {
@@ -83,7 +83,7 @@ impl History {
         let (prefix, mut chain, mut state) = (id.prefix(), Vec::<Record>::new(), None);
         while let Some((rest, value)) = below(cursor, &prefix)? {
             if Position::of_bytes(rest).is_none() {
-                let (head, tail) = (Head::decode(value)?, tail_after(id, cursor)?);
+                let (head, tail) = (Head::read(value, Vec::new())?, tail_after(id, cursor)?);
                 let Head { revision, object, .. } = self.latest(id, head, tail)?.head;
                 state = Some(State { revision, object });
                 break;
@@ -129,7 +129,7 @@ impl History {
 fn tail_after(id: &ObjectId, cursor: &mut Cursor<'_>) -> Result<Option<Head>, Error> {
     cursor.next();
     let Some((_, value)) = below(cursor, &id.tail())? else { return Ok(None) };
-    let tail = Head::decode(value)?;
+    let tail = Head::read(value, Vec::new())?;
     cursor.next();
     Ok(Some(tail))
 }

@@ -1,7 +1,11 @@
 //! The values in the database, as protobuf messages. Tags are never reused.
 
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, message,
+};
 use prost::{Enumeration, Message};
+
+use crate::Error;
 
 /// The format of the database and of its dumps. Format 1 is the same without tails.
 pub(crate) const FORMAT: u32 = 2;
@@ -100,23 +104,38 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    const OBJECT_TAG: u32 = 5;
+
+    /// Decodes one with its object in `buffer`. `decode` would copy that twice.
+    pub(crate) fn read(mut bytes: &[u8], buffer: Vec<u8>) -> Result<Self, Error> {
+        let mut head = Self { object: buffer, ..Self::default() };
+        head.object.clear();
+        while !bytes.is_empty() {
+            match decode_key(&mut bytes)? {
+                (Self::OBJECT_TAG, WireType::LengthDelimited) => {
+                    let length = decode_varint(&mut bytes)? as usize;
+                    let object = bytes.split_off(..length);
+                    let object = object.ok_or_else(|| Error::Damaged("a state is cut off".into()));
+                    object?.clone_into(&mut head.object);
+                }
+                (tag, sort) => head.merge_field(tag, sort, &mut bytes, DecodeContext::default())?,
+            }
+        }
+        Ok(head)
+    }
+
     pub(crate) fn without_object(&self) -> Self {
         Self { object: Vec::new(), ..*self }
     }
 
-    /// The encoding of this with another `object`, which is copied only once.
-    pub(crate) fn encode_with(&self, object: &[u8]) -> Vec<u8> {
-        const KEY_AND_LENGTH_BYTES: usize = 6;
-        let rest = self.without_object();
-        let mut bytes =
-            Vec::with_capacity(rest.encoded_len() + KEY_AND_LENGTH_BYTES + object.len());
-        rest.encode_raw(&mut bytes);
+    /// Encodes this with another `object`, which is copied only once.
+    pub(crate) fn encode_with(&self, object: &[u8], bytes: &mut Vec<u8>) {
+        self.without_object().encode_raw(bytes);
         if !object.is_empty() {
-            encode_key(5, WireType::LengthDelimited, &mut bytes);
-            encode_varint(object.len() as u64, &mut bytes);
+            encode_key(Self::OBJECT_TAG, WireType::LengthDelimited, bytes);
+            encode_varint(object.len() as u64, bytes);
             bytes.extend_from_slice(object);
         }
-        bytes
     }
 }
 
@@ -150,4 +169,16 @@ pub(crate) struct Record {
     /// Whether that difference is from the state after, rather than from nothing.
     #[prost(bool, tag = "6")]
     pub(crate) is_relative: bool,
+}
+
+impl Record {
+    /// Encodes this, which has no author, with one.
+    pub(crate) fn encode_with(&self, author: Option<&Author>, bytes: &mut Vec<u8>) {
+        self.encode_raw(bytes);
+        match author {
+            Some(author) if author.time == 0 => message::encode(2, author, bytes),
+            Some(author) => message::encode(2, &Author { time: 0, ..author.clone() }, bytes),
+            None => {}
+        }
+    }
 }

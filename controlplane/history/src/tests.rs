@@ -152,6 +152,17 @@ proptest! {
 }
 
 #[test]
+fn a_batch_that_is_given_up_leaves_nothing_for_the_next() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), ROOMY);
+    let (dropped, kept) = (id("maps", "n", "dropped"), id("maps", "n", &"long".repeat(60)));
+    history.batch().record(&change(&dropped, 1, Some("one"))).unwrap();
+    put(&history, &kept, 2, Some("two"));
+    assert_eq!(at(&history, "maps", 2), [(kept, "two".to_owned())].into());
+    assert_eq!(listed(&history, None).len(), 1);
+}
+
+#[test]
 fn heartbeats_and_rewrites_are_left_out_and_clocks_do_not_reorder() {
     let directory = tempfile::tempdir().unwrap();
     let (history, node) = (open(directory.path(), ROOMY), id("nodes", "", "a"));
@@ -285,9 +296,9 @@ fn a_history_of_format_1_is_read_and_goes_on() {
     for (key, value) in [
         (keys::EXTENT.to_vec(), &b"\x08\x01\x18\x01\x20\x01"[..]),
         (keys::usage("n"), b"\x08\x37\x18\x01"),
-        (map.record(place), b"\x08\x01"),
-        (map.head(), &head),
-        (map.index(place), b"\x08\x37"),
+        (map.record(place).to_vec(), b"\x08\x01"),
+        (map.head().to_vec(), &head),
+        (map.index(place).to_vec(), b"\x08\x37"),
     ] {
         history.db.put(key, value).unwrap();
     }

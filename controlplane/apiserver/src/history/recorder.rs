@@ -229,12 +229,17 @@ fn write(
 ) -> Result<(), kijabi_history::Error> {
     let mut batch = history.batch();
     let (mut parts, mut ids) = (changes.chunks(HISTORY_READ_AHEAD_MAX), VecDeque::new());
+    // One for all notes, whose strings so keep their memory.
+    let mut noted = Author::default();
     for together in changes.chunk_by(|one, other| one.revision == other.revision) {
         let note = together.iter().find(|change| change.key == AUTHOR_KEY);
-        let author = note.and_then(|note| Author::decode(&note.now.as_ref()?.value[..]).ok());
+        noted.clear();
+        let is_noted =
+            note.and_then(|note| noted.merge(&note.now.as_ref()?.value[..]).ok()).is_some();
+        let asked_at = std::mem::take(&mut noted.time);
         // A clock that is far ahead must not take the namespace's time with it.
         let latest = end.time + HISTORY_CLOCK_SKEW_MS;
-        let time = author.as_ref().map_or(end.time, |author| author.time.min(latest));
+        let time = if is_noted { asked_at.min(latest) } else { end.time };
         for change in together {
             if ids.is_empty() {
                 let part = parts.next().unwrap_or_default();
@@ -247,7 +252,7 @@ fn write(
             }
             let id = ids.pop_front().flatten();
             let at = Position { time, revision: change.revision.0 };
-            record(&mut batch, change, id, at, author.as_ref())?;
+            record(&mut batch, change, id, at, is_noted.then_some(&noted))?;
         }
     }
     batch.advance(end, end.time, None);
