@@ -1,4 +1,4 @@
-//! Differences between two states: one is compressed by LZ4 with the other as its dictionary.
+//! Differences between two states: one as LZ4 blocks, with the other as their dictionary.
 //!
 //! LZ4 reaches back 64 KiB only, so a state is taken in pieces, each against the part of the other
 //! state that lies around the same offset.

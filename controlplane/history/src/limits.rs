@@ -4,7 +4,7 @@
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
-/// Bytes up to which the difference of a record is left as plain edits, without a try to compress it.
+/// The largest difference of a record that is kept as edits; a larger one is compressed.
 pub const RECORD_EDITS_BYTES_MAX: usize = 128;
 /// The same for a tail, as a part of its state: the next change replaces it.
 pub const TAIL_EDITS_SHARE: usize = 4;

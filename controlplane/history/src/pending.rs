@@ -1,4 +1,4 @@
-//! The writes of a batch until they go to the database, where they can be read back.
+//! The writes of a batch, which it can read back before they go to the database.
 //!
 //! They share one buffer, which the batches of a burst reuse: fresh memory costs a page fault for
 //! every other object.

@@ -229,7 +229,7 @@ fn write(
 ) -> Result<(), kijabi_history::Error> {
     let mut batch = history.batch();
     let (mut parts, mut ids) = (changes.chunks(HISTORY_READ_AHEAD_MAX), VecDeque::new());
-    // One for all notes, whose strings so keep their memory.
+    // Reused for each note, so that its strings are allocated once.
     let mut noted = Author::default();
     for together in changes.chunk_by(|one, other| one.revision == other.revision) {
         let note = together.iter().find(|change| change.key == AUTHOR_KEY);
