@@ -169,9 +169,12 @@ impl Demise {
             .copied()
             .filter(|id| *id != own && *id != leader.leader_id.voted_for)
             .collect();
+        // No election timeout replaces an unreachable leader, so distant members are waited for.
+        let is_unreachable = self.is_unreachable(leader.leader_id.voted_for);
+        let limit = if is_unreachable { self.election_timeout } else { ANSWER_LIMIT };
         let asked = others.iter().filter_map(|id| Some((*id, self.route.to(*id)?)));
         let asked = asked.map(|(id, link)| async move {
-            let answer = link.gone(&leader, ANSWER_LIMIT).await.ok()?;
+            let answer = link.gone(&leader, limit).await.ok()?;
             answer.gone.then(|| (answer.last.map(to_id), id))
         });
         let agreeing: Vec<(Option<LogId>, u64)> =

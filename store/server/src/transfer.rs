@@ -1,4 +1,4 @@
-//! Handing the lead to another member: when an operator asks for it, and before a leader stops.
+//! Handing the lead to another member: on request, before a leader stops, and when it cannot work.
 //!
 //! Owns: whom, and waiting until it is done. Must not know: how Raft does it. A newcomer's trap:
 //! from the moment Raft is asked, the old leader takes no more writes; they wait, and go to the new
@@ -77,12 +77,42 @@ pub(crate) async fn before_stop(store: &Store) {
     }
 }
 
+/// Hands the lead to a voter that answers, if this member has it and there is one. Heartbeats end
+/// with that, so the others are free to elect also if that voter cannot win.
+pub(crate) async fn resign(store: &Store, why: &str) {
+    let raft = store.route().raft();
+    let (seen, limit) = (Roster::look(raft), store.config().election_timeout);
+    let target = successor(&seen, store.member_id(), limit);
+    if let Some(target) = target.filter(|id| seen.leads && seen.answers(*id, limit)) {
+        tracing::warn!(to = %format_args!("{target:x}"), why, "giving up leadership");
+        // Raft itself may be stuck on the disk; it sends no heartbeats then.
+        let _ = tokio::time::timeout(limit, raft.trigger().transfer_leader(target)).await;
+    }
+}
+
+/// Resigns when only a minority has answered for two election timeouts. The voters that still hear
+/// this leader would refuse their votes to everybody else.
+pub(crate) async fn check_quorum(store: Store) {
+    const LOOKS: u32 = 4;
+    let limit = store.config().election_timeout;
+    let mut in_minority = 0;
+    loop {
+        tokio::time::sleep(limit / 2).await;
+        let seen = Roster::look(store.route().raft());
+        let others = seen.voters.iter().filter(|id| seen.answers(**id, limit)).count();
+        let holds_minority = seen.leads && (1..seen.voters.len() / 2).contains(&others);
+        in_minority = if holds_minority { in_minority + 1 } else { 0 };
+        if in_minority >= LOOKS {
+            resign(&store, "no quorum answers").await;
+        }
+    }
+}
+
 /// Who is to lead after this member, which does: the other voter that has answered within `limit`
 /// and has the longest log. One that is down may have as long a log as any.
 pub(crate) fn successor(seen: &Roster, own: u64, limit: Duration) -> Option<u64> {
-    let answers = |id: &u64| seen.answered.get(id).is_some_and(|ago| *ago < limit);
     let others = seen.voters.iter().copied().filter(|id| *id != own);
-    others.max_by_key(|id| (answers(id), seen.matched.get(id).copied()))
+    others.max_by_key(|id| (seen.answers(*id, limit), seen.matched.get(id).copied()))
 }
 
 #[cfg(test)]

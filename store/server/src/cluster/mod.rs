@@ -27,7 +27,7 @@ use kijabi_base::clock;
 use kijabi_base::tasks::{Shutdown, spawn_until};
 use kijabi_proto::command::MemberAttributes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
 pub(crate) use change::Change;
@@ -152,8 +152,8 @@ impl Cluster {
 }
 
 /// Starts what goes on without being asked; it ends with `halt`.
-pub(crate) fn run(cluster: &Cluster, halt: &Shutdown, fatal: &Fatal) {
-    spawn_until("voters", halt.clone(), voters::run(cluster.clone()));
+pub(crate) fn run(cluster: &Cluster, changes: watch::Receiver<()>, halt: &Shutdown, fatal: &Fatal) {
+    spawn_until("voters", halt.clone(), voters::run(cluster.clone(), changes));
     spawn_until("quorum", halt.clone(), quorum::watch(cluster.0.store.clone()));
     let departure = departure::watch(cluster.clone(), fatal.clone());
     spawn_until("departure", halt.clone(), departure);

@@ -78,6 +78,7 @@ async fn missing(store: &Store, seen: &Roster) -> BTreeMap<u64, String> {
     let others = seen.voters.iter().copied().filter(|id| *id != store.member_id());
     let asked = others.map(|id| async move {
         let error = store.route().to(id)?.ping(PING_TIMEOUT).await.err()?;
+        store.route().activity().refused(id, &error);
         let name = store.machine().read().member(id).map(|row| row.name.clone());
         let (name, urls) = (name.unwrap_or_default(), seen.peers.get(&id)?.peer_urls.join(","));
         Some((id, format!("{name} ({id:x}) at {urls}: {}", error.message())))
@@ -89,6 +90,14 @@ fn report(state: &State, voters: usize, missing: &str) {
     let (reachable, needed) = (voters - state.missing.len(), voters / 2 + 1);
     if *state == HEALTHY {
         tracing::info!(voters, "the store has a quorum, and all voters answer");
+    } else if state.has_leader && reachable < needed {
+        tracing::warn!(
+            voters,
+            reachable,
+            needed,
+            missing,
+            "this member hears a leader, but cannot reach a quorum of voters itself"
+        );
     } else if state.has_leader {
         tracing::warn!(
             voters,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use tokio::sync::watch;
 
 use super::Cluster;
 use crate::consensus::{Roster, RosterError};
@@ -22,9 +22,7 @@ const INTERVAL_ALONE: Duration = Duration::from_secs(1);
 const INTERVAL_JOINING: Duration = Duration::from_millis(20);
 
 /// Runs until the member stops.
-pub(crate) async fn run(cluster: Cluster) {
-    // Changes with the members and with who leads.
-    let mut changes = cluster.0.raft.server_metrics();
+pub(crate) async fn run(cluster: Cluster, mut changes: watch::Receiver<()>) {
     let mut is_news = true;
     let mut rounds = Rounds::default();
     loop {

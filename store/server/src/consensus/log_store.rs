@@ -66,9 +66,14 @@ impl LogStore {
         self.wal.last_before(term).map(from_disk_id)
     }
 
-    /// Whether the log has that entry, or it was the last one that was purged.
-    pub(crate) fn has(&self, id: &LogId) -> bool {
-        self.wal.has(to_disk_id(id))
+    /// The last entry, or the last purged one.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.wal.last().map(from_disk_id)
+    }
+
+    /// The last vote that was saved.
+    pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
+        self.wal.vote().map(|vote| decode(&vote)).transpose()
     }
 
     /// Raft's task does not wait for the disk: entries that are not in memory are read beside.
@@ -138,7 +143,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        self.wal.vote().map(|vote| decode(&vote)).transpose()
+        self.vote()
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod applier;
 mod awaited;
-mod grants;
+pub(crate) mod election;
 mod log_store;
 mod network;
 mod pipeline;
@@ -35,7 +35,7 @@ pub(crate) use log_store::LogStore;
 pub(crate) use network::Network;
 pub(crate) use rollback::Rollbacks;
 pub(crate) use roster::{Roster, RosterError};
-pub(crate) use standing::{Follow, Liveness, observe};
+pub(crate) use standing::{Follow, Liveness, changes, observe};
 pub(crate) use types::{Payload, Peer, TypeConfig};
 
 use crate::config::Config;
@@ -124,21 +124,17 @@ fn check_log(log: &LogStore, stored: &Stored) -> Result<(), String> {
 fn settings(config: &Config, alone: bool) -> openraft::Config {
     let election_ms = config.election_timeout.as_millis() as u64;
     let heartbeat_ms = config.heartbeat_interval.as_millis() as u64;
-    // Raft's clock ticks several times a heartbeat. Alone, there is nobody to beat for, so it need
-    // not wake an idle machine that often.
-    // Differs from etcd: the heartbeat interval is also the time in which a heartbeat has to be
-    // answered, so it is as long as the lease allows, whatever is between the members.
+    // Differs from etcd: five heartbeats in an election timeout are enough, and wake an idle
+    // machine less often.
     let heartbeat_ms = heartbeat_ms.max(if alone { election_ms / 4 } else { election_ms / 5 });
-    // Differs from etcd: a follower waits for one election timeout and a fifth of it at most. It
-    // first waits until the leader's lease is over, which is Raft's longest timeout,
-    // and then a random time between the shortest and the longest: from one election timeout on,
-    // and not much more, while followers still differ enough to elect one of them at once.
-    let longest_ms = (election_ms * 3 / 5).max(2);
     openraft::Config {
         cluster_name: config.initial_cluster_token.clone(),
         heartbeat_interval: heartbeat_ms,
-        election_timeout_min: (election_ms - longest_ms).max(1),
-        election_timeout_max: longest_ms,
+        // `election.rs` decides when to campaign. The longest timeout is also the leader's lease:
+        // it takes writes while a quorum has answered a request that is younger than this.
+        enable_elect: false,
+        election_timeout_min: (election_ms * 9 / 10).max(1),
+        election_timeout_max: election_ms.max(2),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
         // `purge.rs` decides.
         max_in_snapshot_log_to_keep: u64::MAX,

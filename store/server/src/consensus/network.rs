@@ -14,8 +14,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::oneshot;
@@ -23,7 +23,7 @@ use tonic::Status;
 
 use super::applier::SnapshotData;
 use super::awaited::{Awaited, Waiting};
-use super::grants::{Grants, Search};
+use super::election::{Precedence, VOTE_TIMEOUTS};
 use super::log_store::LogStore;
 use super::pipeline::{ANSWER_TIMEOUT, Requests, Rhythm, Sent, Window};
 use super::purge::Transfers;
@@ -36,21 +36,20 @@ use crate::peer::{Link, Peers, snapshot};
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
-type Appended<'s> = BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>;
+type Appended<'s> = BoxStream<'s, Rpc<AppendResult<TypeConfig>>>;
 
 /// How long a member may take to install a snapshot it has received.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between two tries to reach a member that cannot be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// Raft that has entries to send has read the first ones by then.
-const IDLE: Duration = Duration::from_millis(5);
 
 /// Makes the connections to other members.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) grants: Grants,
+    pub(crate) precedence: Precedence,
+    election_timeout: Duration,
     pub(crate) log: LogStore,
     pub(crate) awaited: Awaited,
     pub(crate) rollbacks: Rollbacks,
@@ -69,13 +68,8 @@ pub(crate) struct Connection {
     target: u64,
     link: Link,
     purpose: Purpose,
-    metrics: Arc<Metrics>,
-    grants: Grants,
-    search: Search,
-    log: LogStore,
     waiting: Arc<Waiting>,
-    rollbacks: Rollbacks,
-    transfers: Transfers,
+    network: Network,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -91,11 +85,17 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl Network {
-    pub(crate) fn new(peers: Peers, metrics: Arc<Metrics>, log: LogStore) -> Self {
+    pub(crate) fn new(
+        peers: Peers,
+        metrics: Arc<Metrics>,
+        log: LogStore,
+        election_timeout: Duration,
+    ) -> Self {
         Self {
             peers,
             metrics,
-            grants: Grants::new(log.clone()),
+            precedence: Precedence::new(election_timeout),
+            election_timeout,
             log,
             awaited: Awaited::default(),
             rollbacks: Rollbacks::default(),
@@ -109,26 +109,26 @@ impl Network {
             target,
             link,
             purpose,
-            metrics: Arc::clone(&self.metrics),
-            grants: self.grants.clone(),
-            search: self.grants.search(target),
-            log: self.log.clone(),
             waiting: self.awaited.at(target),
-            rollbacks: self.rollbacks.clone(),
-            transfers: self.transfers.clone(),
+            network: self.clone(),
         }
     }
 }
 
 impl Connection {
     fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
-        self.metrics.peers.failed(self.target);
+        self.network.metrics.peers.failed(self.target);
+        self.network.peers.activity().refused(self.target, status);
         tracing::debug!(target_member = %format_args!("{:x}", self.target), %status, "peer");
         let error = AnyError::error(format!("member {:x}: {status}", self.target));
         if never_sent(status) {
             return Unreachable::new(&error).into();
         }
         NetworkError::new(&error).into()
+    }
+
+    fn vote_limit(&self) -> Duration {
+        self.network.election_timeout * VOTE_TIMEOUTS
     }
 
     fn malformed(&self, error: &Malformed) -> RPCError<TypeConfig> {
@@ -138,11 +138,11 @@ impl Connection {
     /// An answer as Raft may have it.
     fn checked(
         &self,
-        answer: Result<StreamAppendResult<TypeConfig>, Malformed>,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        answer: Result<AppendResult<TypeConfig>, Malformed>,
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let answer = answer.map_err(|error| self.malformed(&error))?;
-        if let Err(StreamAppendError::Conflict(conflict)) = &answer {
-            let admitted = self.rollbacks.admit_conflict(self.target, conflict);
+        if let Err(AppendError::Conflict { log_id: conflict, .. }) = &answer {
+            let admitted = self.network.rollbacks.admit_conflict(self.target, conflict);
             // Raft pauses before it tries an unreachable member again.
             admitted.map_err(|status| Unreachable::new(&status))?;
         }
@@ -153,22 +153,22 @@ impl Connection {
         &mut self,
         beat: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let message = wire::from_append(beat)
             .map_err(|error| self.failed(&Status::internal(error.to_string())))?;
         let started = kijabi_base::clock::now();
         let answer = call(limit, self.link.control.heartbeat(message)).await;
         let answer = answer.map_err(|status| {
-            self.metrics.peers.heartbeat_failed();
+            self.network.metrics.peers.heartbeat_failed();
             self.failed(&status)
         })?;
-        self.metrics.peers.round_trip(self.target, started.elapsed());
+        self.network.metrics.peers.round_trip(self.target, started.elapsed());
         self.checked(wire::to_appended(answer))
     }
 
     /// Opens the stream of entries: requests go out as long as there is a place for them, and
     /// each answer makes one free.
-    async fn pipeline<S>(&mut self, input: S, setup: Duration) -> Rpc<Appended<'_>>
+    async fn pipeline<S>(&mut self, input: S) -> Rpc<Appended<'_>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -176,7 +176,7 @@ impl Connection {
         let requests = Requests {
             input,
             window: Arc::clone(&window),
-            appended: self.log.appended(),
+            appended: self.network.log.appended(),
             waiting: Arc::clone(&self.waiting),
             sent: Sent::default(),
             rhythm: Rhythm::default(),
@@ -184,19 +184,18 @@ impl Connection {
         let messages = futures::stream::unfold(requests, |mut requests| async move {
             requests.next().await.map(|message| (message, requests))
         });
-        // The connection keeps the requests' stream after the answers were dropped. Raft's streams
-        // to one member share their state and its lock: an old one would take the next one's
-        // requests, and keep the lock while it waits for more.
+        // The connection would keep the requests' stream after the answers were dropped.
         let (wanted, unwanted) = oneshot::channel::<()>();
-        let answers = match call(setup, self.link.log.append(messages.take_until(unwanted))).await {
-            Ok(answers) => answers,
-            Err(status) => {
-                drop(wanted);
-                // Raft waits between two requests, but here it was not asked for the first.
-                tokio::time::sleep(BACKOFF).await;
-                return Err(self.failed(&status));
-            }
-        };
+        let answers =
+            match call(ANSWER_TIMEOUT, self.link.log.append(messages.take_until(unwanted))).await {
+                Ok(answers) => answers,
+                Err(status) => {
+                    drop(wanted);
+                    // Raft waits between two requests, but here it was not asked for the first.
+                    tokio::time::sleep(BACKOFF).await;
+                    return Err(self.failed(&status));
+                }
+            };
         let this = &*self;
         let going = Some((answers, window, wanted));
         let appended = futures::stream::unfold(going, move |going| async move {
@@ -222,11 +221,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let input = futures::stream::iter([rpc]);
         let mut answers = self.stream_append(input, option).await?;
         match answers.next().await {
-            Some(answer) => Ok(answer?.into()),
+            Some(answer) => answer,
             None => Err(NetworkError::from_string("the stream ended without an answer").into()),
         }
     }
@@ -234,34 +233,22 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Rpc<Appended<'s>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let first = match (self.purpose, tokio::time::timeout(IDLE, input.next()).await) {
-                (_, Ok(first)) => first,
-                (Purpose::Heartbeats, Err(_elapsed)) => input.next().await,
-                // There is nothing to send yet. The stream is opened all the same: its end is how
-                // the other member learns that this one is gone.
-                (Purpose::Entries, Err(_elapsed)) => {
-                    return self.pipeline(input, ANSWER_TIMEOUT).await;
-                }
-            };
-            let Some(first) = first else {
+            // The stream is opened also with nothing to send: its end is how the other member
+            // learns that this one is gone.
+            if self.purpose == Purpose::Entries {
+                return self.pipeline(input).await;
+            }
+            let Some(beat) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as Appended<'s>);
             };
-            let answer = match self.purpose {
-                Purpose::Heartbeats => self.beat(first, option.hard_ttl() * 9 / 10).await,
-                Purpose::Entries => match self.search.answer(&first) {
-                    Some(previous) => Ok(Ok(Some(previous))),
-                    None => {
-                        let input = futures::stream::iter([first]).chain(input);
-                        return self.pipeline(input, ANSWER_TIMEOUT).await;
-                    }
-                },
-            };
+            // A later answer would not renew the leader's lease.
+            let answer = self.beat(beat, self.network.election_timeout).await;
             Ok(Box::pin(futures::stream::iter([answer])) as Appended<'s>)
         })
     }
@@ -269,40 +256,45 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.rollbacks.admit_candidate(rpc.last_log_id).map_err(|why| NetworkError::new(&why))?;
-        self.link.greet(option.hard_ttl());
+        self.network
+            .rollbacks
+            .admit_candidate(rpc.last_log_id)
+            .map_err(|why| NetworkError::new(&why))?;
+        self.link.greet(self.vote_limit());
         let message = wire::from_vote_request(&rpc);
-        let answer = call(option.soft_ttl(), self.link.control.vote(message)).await;
+        let answer = call(self.vote_limit(), self.link.control.vote(message)).await;
         let answer = answer.map_err(|status| self.failed(&status))?;
-        let answer = wire::to_vote_response(answer).map_err(|error| self.malformed(&error))?;
-        if answer.vote_granted && answer.vote == rpc.vote {
-            self.grants.note(self.target, &rpc.vote, answer.last_log_id);
-        }
-        Ok(answer)
+        wire::to_vote_response(answer).map_err(|error| self.malformed(&error))
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.rollbacks.admit_candidate(rpc.last_log_id).map_err(|why| NetworkError::new(&why))?;
-        self.link.greet(option.hard_ttl());
+        self.network
+            .rollbacks
+            .admit_candidate(rpc.last_log_id)
+            .map_err(|why| NetworkError::new(&why))?;
+        self.link.greet(self.vote_limit());
         let message = wire::from_vote_request(&rpc);
-        let answer = call(option.soft_ttl(), self.link.control.pre_vote(message)).await;
+        let answer = call(self.vote_limit(), self.link.control.pre_vote(message)).await;
         let answer = answer.map_err(|status| self.failed(&status))?;
+        if answer.granted && self.network.precedence.remaining().is_some() {
+            return Err(NetworkError::from_string("another candidate goes first").into());
+        }
         wire::to_vote_response(answer).map_err(|error| self.malformed(&error))
     }
 
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let message = wire::from_transfer(&request);
-        let answer = call(option.soft_ttl(), self.link.control.transfer_leader(message)).await;
+        let answer = call(self.vote_limit(), self.link.control.transfer_leader(message)).await;
         let refusal = answer.map_err(|status| self.failed(&status))?.refusal;
         if refusal.is_empty() {
             return Ok(Ok(()));
@@ -318,7 +310,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let transfer = self.transfers.begin(self.target, last_index);
+        let transfer = self.network.transfers.begin(self.target, last_index);
         // Raft tries a member that is down ten times a second: the snapshot is not opened for that.
         let greeted = call(ANSWER_TIMEOUT, self.link.bulk.greet(pb::GreetRequest {})).await;
         greeted.map_err(|status| self.failed(&status))?;
@@ -328,13 +320,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let parts = snapshot::parts(head, snapshot.snapshot);
         let parts = tokio_stream::wrappers::ReceiverStream::new(parts);
         let started = kijabi_base::clock::now();
-        let _under_way = self.metrics.peers.sending_snapshot(self.target);
+        let _under_way = self.network.metrics.peers.sending_snapshot(self.target);
         let sending = call(INSTALL_TIMEOUT, self.link.bulk.snapshot(parts));
         let answer = tokio::select! {
             closed = cancel => return Err(closed.into()),
             answer = sending => answer,
         };
-        self.metrics.peers.snapshot_sent(self.target, started.elapsed(), answer.is_ok());
+        self.network.metrics.peers.snapshot_sent(self.target, started.elapsed(), answer.is_ok());
         let answer = answer.map_err(|status| self.failed(&status))?;
         let vote = wire::to_vote(answer.vote).map_err(|error| self.malformed(&error))?;
         transfer.installed();

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use kijabi_base::clock::{self, Instant};
 use kijabi_proto::peer as pb;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Sleep;
@@ -124,8 +124,10 @@ impl Window {
     pub(super) async fn next_answer(
         &self,
         answers: &mut tonic::Streaming<pb::AppendResponse>,
-    ) -> Result<Option<Result<StreamAppendResult<TypeConfig>, Malformed>>, Status> {
+    ) -> Result<Option<Result<AppendResult<TypeConfig>, Malformed>>, Status> {
         loop {
+            // What is sent during this wait has not had its time yet.
+            let was_idle = self.is_empty();
             match tokio::time::timeout(ANSWER_TIMEOUT, answers.message()).await {
                 Ok(Ok(Some(answer))) => {
                     let answer = wire::to_appended(answer);
@@ -139,7 +141,7 @@ impl Window {
                 }
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Err(status)) => return Err(status),
-                Err(_elapsed) if self.is_empty() => {}
+                Err(_elapsed) if was_idle => {}
                 Err(_elapsed) => {
                     return Err(Status::deadline_exceeded("entries are not answered"));
                 }

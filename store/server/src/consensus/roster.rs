@@ -87,6 +87,11 @@ impl Roster {
         }
     }
 
+    /// Whether another member has answered a request that was sent within `limit`.
+    pub(crate) fn answers(&self, id: u64, limit: Duration) -> bool {
+        self.answered.get(&id).is_some_and(|ago| *ago < limit)
+    }
+
     /// Where in the log it stands; 0 for nowhere.
     pub(crate) fn index(&self) -> u64 {
         self.log_id.map_or(0, |id| id.index)

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use super::types::{LogId, TypeConfig};
 use super::{Raft, is_only_voter};
+use crate::crew::Spawner;
 use crate::fatal::Fatal;
 use crate::peer::Contact;
 use crate::store::Standing;
@@ -86,16 +87,40 @@ pub(crate) trait Follow: Send {
     fn replicates(&self, replicates: bool);
 }
 
+/// Changes with the vote, the role and the membership, and closes when Raft ends. Raft's own signal
+/// also fires with each message of the leader, so it is filtered in Raft's task, where that is cheap.
+pub(crate) fn changes(raft: &Raft, crew: &Spawner) -> watch::Receiver<()> {
+    let (sender, changes) = watch::channel(());
+    let (mut metrics, mut last) = (raft.server_metrics(), None);
+    crew.spawn(async move {
+        loop {
+            let now = {
+                let seen = metrics.borrow_watched();
+                let members = [&seen.membership_config, &seen.committed_membership_config];
+                (seen.vote, seen.state, seen.current_leader, members.map(|it| *it.log_id()))
+            };
+            if last.replace(now) != Some(now) {
+                sender.send_replace(());
+            }
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    changes
+}
+
 /// Keeps `standing` current and tells `follow` what has changed. Ends with Raft; an end that nobody
 /// asked for stops the member.
 pub(crate) async fn observe(
     raft: Raft,
+    mut servers: watch::Receiver<()>,
     liveness: Liveness,
     standing: watch::Sender<Standing>,
     follow: impl Follow,
     fatal: Fatal,
 ) {
-    let (mut metrics, mut servers) = (raft.metrics(), raft.server_metrics());
+    let mut metrics = raft.metrics();
     // Raft names a new leader a moment before it has been heard of.
     let mut heard = liveness.contact.watch();
     let mut leadership = Leadership::default();

@@ -28,6 +28,7 @@ use crate::metrics::Metrics;
 use crate::peer::{Contact, PeerPort, PeerPortParts, Route, Streams};
 use crate::propose::{self, Carrier};
 use crate::store::{Standing, Store, StoreParts};
+use crate::transfer;
 use crate::watch::Hub;
 
 /// What the services need.
@@ -59,6 +60,7 @@ impl Core {
     fn start(opened: Opened, shutdown: &Shutdown, fatal: &Fatal) -> (Parts, Self) {
         let (halt, peer_stop, contact) = (Shutdown::new(), Shutdown::new(), Contact::default());
         let (store, size) = run_store(&opened, &contact, shutdown, &halt, fatal);
+        run_failover(&opened, &store, &halt);
         let Opened {
             identity,
             data,
@@ -72,6 +74,7 @@ impl Core {
             metrics,
             network,
             is_new,
+            changes,
             ..
         } = opened;
         let comparison = Comparison {
@@ -81,7 +84,7 @@ impl Core {
         };
         tasks::spawn_until("integrity", halt.clone(), comparison.run());
         let cluster = Cluster::new(store.clone(), raft.clone(), remote, peers, is_new);
-        cluster::run(&cluster, &halt, fatal);
+        cluster::run(&cluster, changes, &halt, fatal);
         let streams = Streams::default();
         let demise =
             Demise::new(store.route().clone(), streams.clone(), store.config().election_timeout);
@@ -92,6 +95,7 @@ impl Core {
             applier: applier.clone(),
             awaited: network.awaited,
             rollbacks: network.rollbacks,
+            precedence: network.precedence,
             store: store.clone(),
             contact,
             streams,
@@ -164,7 +168,14 @@ fn run_store(
         metrics: Arc::clone(metrics),
         wal: opened.wal.clone(),
     };
-    let observing = consensus::observe(raft.clone(), liveness, standing, follow, fatal.clone());
+    let observing = consensus::observe(
+        raft.clone(),
+        opened.changes.clone(),
+        liveness,
+        standing,
+        follow,
+        fatal.clone(),
+    );
     tasks::spawn_until("standing", halt.clone(), observing);
     tasks::spawn_until("watch-fan-out", halt.clone(), Arc::clone(hub).keep_telling());
     let size = DatabaseSize::new(hooks.written_bytes(), Arc::clone(metrics));
@@ -182,6 +193,16 @@ fn run_store(
     tasks::spawn_until("memory", halt.clone(), forgetting);
     drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());
     (store, size)
+}
+
+/// Starts what replaces a leader: the election timer, and the leader's own watchdog.
+fn run_failover(opened: &Opened, store: &Store, halt: &Shutdown) {
+    let Opened { config, raft, network, .. } = opened;
+    let (shared, precedence) = (network.clone(), network.precedence.clone());
+    let is_fit = move || shared.rollbacks.admit_candidate(shared.log.last()).is_ok();
+    let timer = consensus::election::run(raft.clone(), precedence, config.pre_vote, is_fit);
+    tasks::spawn_until("election-timer", halt.clone(), timer);
+    tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.clone()));
 }
 
 /// The ways of writes and reads to the leader, wherever it is.

@@ -45,6 +45,8 @@ pub(super) struct Opened {
     pub(super) data: DataDir,
     pub(super) wal: Wal,
     pub(super) raft: Raft,
+    /// Of the vote, the role and the membership.
+    pub(super) changes: tokio::sync::watch::Receiver<()>,
     /// What runs in one task with Raft.
     pub(super) crew: RunningCrew,
     pub(super) machine: Arc<RwLock<Machine>>,
@@ -71,9 +73,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     folder::prepare(&config)?;
     let (home, state) = StateHome::open(&dir.join("snap"))?;
     folder::check_known(data.path(), consensus::has_applied(&state)?)?;
-    let silence = config.election_timeout;
-    let dial = connect::dial(peer_tls(&config)?, local);
-    let patience = Patience { connect: silence, silence };
+    let dial = connect::dial(peer_tls(&config)?, local, config.election_timeout);
+    let patience = Patience::of(&config);
     let remote = Remote::new(0, Arc::clone(&dial), patience);
     let identity = join::establish(&dir, &config, &remote).await?;
     let members = if identity.joined { BTreeMap::new() } else { identity::first_members(&config) };
@@ -100,7 +101,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let log = LogStore::new(wal.clone());
     let is_new = !identity.joined && applied == 0 && log.last_index().is_none();
     check_or_force(&config, (&wal, &wal_dir), &applier, identity).await?;
-    let network = Network::new(peers.clone(), Arc::clone(&metrics), log.clone());
+    let network =
+        Network::new(peers.clone(), Arc::clone(&metrics), log.clone(), config.election_timeout);
     let parts = RaftParts {
         member_id: identity.member_id,
         network: network.clone(),
@@ -109,6 +111,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     };
     let raft = consensus::start(crew.spawner(), &config, parts, members).await?;
     Ok(Opened {
+        changes: consensus::changes(&raft, crew.spawner()),
         config,
         identity,
         data,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,7 +15,9 @@ use kijabi_base::backoff::Backoff;
 use kijabi_base::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::{Code, Status};
 
+use super::admit::Refusal;
 use super::connect::Stream;
 use crate::logging::lines;
 use crate::metrics::Metrics;
@@ -29,20 +32,25 @@ pub(crate) struct Activity {
     complaints: Arc<Mutex<BTreeMap<u64, (Instant, Duration)>>>,
     /// The first and the last of the failures to connect to a member, since it last answered.
     failures: Arc<Mutex<BTreeMap<u64, (Instant, Instant)>>>,
+    /// Some member has said that this one is no member.
+    disowned: Arc<AtomicBool>,
     metrics: Arc<Metrics>,
 }
 
-#[derive(Clone, Copy)]
 struct Connected {
     count: usize,
     since: Instant,
     /// Whether it has said anything. One that refuses this member's certificate never does.
     answers: bool,
+    /// Ends the connections that are open now.
+    misdirected: Arc<AtomicBool>,
 }
 
 /// Between two log lines on one member that cannot be reached: it doubles until the member answers.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(5);
 const COMPLAINT_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How long connections to the wrong server are kept at least.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(3);
 
 // === impl Activity ===
 
@@ -52,6 +60,7 @@ impl Activity {
             links: Arc::default(),
             complaints: Arc::default(),
             failures: Arc::default(),
+            disowned: Arc::default(),
             metrics,
         }
     }
@@ -71,7 +80,12 @@ impl Activity {
     /// A connection to a member that was just made: it counts until it is dropped.
     pub(super) fn counted(&self, member_id: u64, stream: Box<dyn Stream>) -> Box<dyn Stream> {
         let mut links = self.links.lock();
-        let new = Connected { count: 0, since: clock::now(), answers: false };
+        let new = Connected {
+            count: 0,
+            since: clock::now(),
+            answers: false,
+            misdirected: Arc::default(),
+        };
         let connected = links.entry(member_id).or_insert(new);
         connected.count += 1;
         if connected.count == 1 {
@@ -86,6 +100,7 @@ impl Activity {
             activity,
             begun,
             answered: false,
+            misdirected: Arc::clone(&connected.misdirected),
             error: None,
         })
     }
@@ -110,6 +125,30 @@ impl Activity {
             complaints.insert(member_id, (now, pause));
         }
         lines::peer_unhealthy(member_id, began.elapsed(), error);
+    }
+
+    /// A request to a member has failed. If another server has answered, the member's name may have
+    /// resolved wrongly: the connections are closed, so that it is looked up again.
+    pub(crate) fn refused(&self, member_id: u64, status: &Status) {
+        let is = |refusal: Refusal| status.message().ends_with(&refusal.to_string());
+        if is(Refusal::NotAMember) {
+            self.disowned.store(true, Ordering::Relaxed);
+        }
+        let is_other = is(Refusal::OtherTarget)
+            || is(Refusal::OtherCluster)
+            || status.code() == Code::Unimplemented;
+        if is_other
+            && let Some(connected) = self.links.lock().get_mut(&member_id)
+            && connected.since.elapsed() >= REDIAL_INTERVAL
+        {
+            connected.since = clock::now();
+            std::mem::take(&mut connected.misdirected).store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether some member has said that this one is no member, since this was last asked.
+    pub(crate) fn take_disowned(&self) -> bool {
+        self.disowned.swap(false, Ordering::Relaxed)
     }
 
     fn answered(&self, member_id: u64) {
@@ -146,6 +185,7 @@ struct Counted {
     activity: Activity,
     begun: Instant,
     answered: bool,
+    misdirected: Arc<AtomicBool>,
     /// Why it ended, if not as it should.
     error: Option<String>,
 }
@@ -176,6 +216,9 @@ impl AsyncRead for Counted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.misdirected.load(Ordering::Relaxed) {
+            return Poll::Ready(Err(io::Error::other("another server answers at this address")));
+        }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.traffic.received.inc_by((buffer.filled().len() - before) as u64);

@@ -147,16 +147,18 @@ impl Peers {
         // Just before the channel's own limit, which would drop the attempt uncounted.
         let limit = self.0.patience.connect * 9 / 10;
         let counting: Dial = Arc::new(move |url| {
-            let (connecting, activity) = (plain(url), activity.clone());
-            Box::pin(async move {
+            let (connecting, counter, activity) = (plain(url), activity.clone(), activity.clone());
+            // In a task of its own: the channel polls it only while a request waits.
+            let attempt = tasks::detach("dial", async move {
                 let began = clock::now();
                 let connected = tokio::time::timeout(limit, connecting).await;
                 let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
                 if let Err(error) = &connected {
                     activity.failed(target, began, &words(error));
                 }
-                Ok(activity.counted(target, connected?))
-            })
+                connected
+            });
+            Box::pin(async move { Ok(counter.counted(target, attempt.await??)) })
         });
         let raft = || Some(self.0.crew.clone());
         let dial =

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::names::Names;
 use crate::config::Config;
 use crate::crew::Spawner;
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SEND_QUEUE_MAX};
@@ -35,18 +36,30 @@ pub(crate) type Dial = Arc<dyn Fn(String) -> Connected + Send + Sync>;
 
 /// Dials TCP and unix sockets, and `https` with the member's certificates; from `local`, if the
 /// system is not to choose the address that connections come from.
-pub(crate) fn dial(tls: Option<Arc<ClientTls>>, local: Option<IpAddr>) -> Dial {
-    Arc::new(move |url| Box::pin(connect(url, tls.clone(), local)))
+/// Each address of a name gets `limit` to accept.
+pub(crate) fn dial(tls: Option<Arc<ClientTls>>, local: Option<IpAddr>, limit: Duration) -> Dial {
+    let tcp = Tcp { names: Names::default(), local, limit };
+    Arc::new(move |url| Box::pin(connect(url, tls.clone(), tcp.clone())))
+}
+
+/// A TLS handshake may take this many times as long as TCP's.
+const TLS_FACTOR: u32 = 3;
+
+#[derive(Clone)]
+struct Tcp {
+    names: Names,
+    local: Option<IpAddr>,
+    limit: Duration,
 }
 
 async fn connect(
     url: String,
     tls: Option<Arc<ClientTls>>,
-    local: Option<IpAddr>,
+    tcp: Tcp,
 ) -> io::Result<Box<dyn Stream>> {
     let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: {why}"));
     if let Some(address) = url.strip_prefix("http://") {
-        return Ok(Box::new(open(address, local).await?));
+        return Ok(Box::new(tcp.open(address).await?));
     }
     if let Some(path) = url.strip_prefix("unix://") {
         return Ok(Box::new(UnixStream::connect(path).await?));
@@ -56,7 +69,9 @@ async fn connect(
         return Err(invalid("a peer URL of this kind needs TLS settings"));
     };
     let host = host(address).ok_or_else(|| invalid("no port"))?;
-    Ok(Box::new(tls.greet(host, open(address, local).await?).await?))
+    let greeting = tls.greet(host, tcp.open(address).await?);
+    let greeted = tokio::time::timeout(tcp.limit * TLS_FACTOR, greeting).await;
+    Ok(Box::new(greeted.map_err(|_elapsed| timed_out("TLS handshake with", address))??))
 }
 
 /// The host of `host:port`, without the brackets of an IPv6 address.
@@ -65,33 +80,36 @@ fn host(address: &str) -> Option<&str> {
     Some(host.trim_start_matches('[').trim_end_matches(']'))
 }
 
-/// Opens a connection. From an address of one's own only those of the same kind can be reached.
-async fn open(address: &str, local: Option<IpAddr>) -> io::Result<TcpStream> {
-    let stream = match local {
-        Some(local) => open_from(local, address).await?,
-        None => TcpStream::connect(address).await?,
-    };
-    stream.set_nodelay(true)?;
-    Ok(stream)
+fn timed_out(step: &str, address: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("{step} {address}: timed out"))
 }
 
-async fn open_from(local: IpAddr, address: &str) -> io::Result<TcpStream> {
-    let mut result = Err(io::Error::new(
-        io::ErrorKind::AddrNotAvailable,
-        format!("{address} has no address that {local} could reach"),
-    ));
-    let found = tokio::net::lookup_host(address).await?;
-    for remote in found.filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
-        let socket = if local.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        result = match socket.bind(SocketAddr::new(local, 0)) {
-            Ok(()) => socket.connect(remote).await,
-            Err(error) => Err(error),
-        };
-        if result.is_ok() {
-            break;
+impl Tcp {
+    /// Opens a connection. From an address of one's own only those of the same kind can be reached.
+    async fn open(&self, address: &str) -> io::Result<TcpStream> {
+        let from = self.local.map_or_else(|| "this machine".to_owned(), |local| local.to_string());
+        let what = format!("{address} has no address that {from} could reach");
+        let mut failure = io::Error::new(io::ErrorKind::AddrNotAvailable, what);
+        let mut found = self.names.resolve(address).await?;
+        found.retain(|remote| self.local.is_none_or(|local| remote.is_ipv4() == local.is_ipv4()));
+        for remote in found {
+            match tokio::time::timeout(self.limit, self.open_to(remote)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(error)) => failure = error,
+                Err(_elapsed) => failure = timed_out("dial tcp", remote),
+            }
         }
+        Err(failure)
     }
-    result
+
+    async fn open_to(&self, remote: SocketAddr) -> io::Result<TcpStream> {
+        let socket = if remote.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        if let Some(local) = self.local {
+            socket.bind(SocketAddr::new(local, 0))?;
+        }
+        socket.set_nodelay(true)?;
+        socket.connect(remote).await
+    }
 }
 
 /// The address that connections to other members come from (`SetMemberLocalAddr`): the first one
@@ -118,10 +136,19 @@ pub(crate) type Addresses = Arc<RwLock<Vec<String>>>;
 /// How long things may take between members.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
-    /// For a connection.
+    /// For a connection, with the look-up of its name. The other steps have shorter limits.
     pub(crate) connect: Duration,
     /// For a member that has stopped answering pings on a connection in use.
     pub(crate) silence: Duration,
+}
+
+impl Patience {
+    pub(crate) fn of(config: &Config) -> Self {
+        /// The C library's resolver gives each of three name servers 5 seconds, twice.
+        const LOOKUP: Duration = Duration::from_secs(30);
+        let timeout = config.election_timeout;
+        Self { connect: LOOKUP + timeout * (1 + TLS_FACTOR), silence: 2 * timeout }
+    }
 }
 
 /// A connection that is made when it is needed, and made again when it breaks. With several URLs,
@@ -135,7 +162,7 @@ pub(crate) fn channel(
     // The address in it is never dialed: the connector below knows where to go.
     let endpoint = Endpoint::from_static("http://peer")
         .connect_timeout(patience.connect)
-        .http2_keep_alive_interval(patience.silence / 2)
+        .http2_keep_alive_interval(patience.silence / 4)
         .keep_alive_timeout(patience.silence)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -189,16 +216,18 @@ mod tests {
 
     use super::*;
 
+    const LIMIT: Duration = Duration::from_secs(60);
+
     #[tokio::test]
     async fn connections_come_from_the_address_that_is_asked_for() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         for local in ["127.0.0.1", "127.0.0.9"] {
             let local: IpAddr = local.parse().unwrap();
-            let _stream = dial(None, Some(local))(url.clone()).await.unwrap();
+            let _stream = dial(None, Some(local), LIMIT)(url.clone()).await.unwrap();
             assert_eq!(listener.accept().await.unwrap().1.ip(), local);
         }
-        let other_kind = dial(None, Some("::1".parse().unwrap()))(url).await.err().unwrap();
+        let other_kind = dial(None, Some("::1".parse().unwrap()), LIMIT)(url).await.err().unwrap();
         assert!(other_kind.to_string().contains("no address that ::1 could reach"), "{other_kind}");
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use kijabi_proto::peer as pb;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -67,7 +67,7 @@ impl Entries {
 
     fn answer(
         &self,
-        appended: Result<StreamAppendResult<TypeConfig>, impl std::fmt::Display>,
+        appended: Result<AppendResult<TypeConfig>, impl std::fmt::Display>,
         silent: bool,
     ) -> Result<Option<pb::AppendResponse>, Status> {
         let appended =

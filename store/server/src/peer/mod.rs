@@ -11,6 +11,7 @@ pub(crate) mod connect;
 mod contact;
 mod entries;
 pub(crate) mod forward;
+mod names;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 mod streams;
@@ -72,6 +73,11 @@ impl Route {
     /// Whether attempts to connect to a member have been failing for `long`.
     pub(crate) fn is_unreachable(&self, member_id: u64, long: std::time::Duration) -> bool {
         self.peers.activity().is_unreachable(member_id, long)
+    }
+
+    /// The state of the connections.
+    pub(crate) fn activity(&self) -> &Activity {
+        self.peers.activity()
     }
 
     /// Raft itself.

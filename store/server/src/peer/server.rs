@@ -19,7 +19,7 @@ use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::snapshot_part::Part;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, Snapshot};
 use prometheus::IntCounter;
@@ -36,6 +36,7 @@ use super::snapshot::{self, Incoming};
 use super::streams::Streams;
 use super::vouch::Vouchers;
 use super::wire::{self, Malformed};
+use crate::consensus::election::Precedence;
 use crate::consensus::types::{SnapshotMeta, decode};
 use crate::consensus::{Applier, Awaited, LogStore, Raft, Rollbacks};
 use crate::demise::Demise;
@@ -64,6 +65,7 @@ pub(crate) struct PeerPortParts {
     pub(crate) applier: Applier,
     pub(crate) awaited: Awaited,
     pub(crate) rollbacks: Rollbacks,
+    pub(crate) precedence: Precedence,
     pub(crate) store: Store,
     pub(crate) contact: Contact,
     pub(crate) streams: Streams,
@@ -228,13 +230,11 @@ impl Peer for PeerPort {
         if !beat.entries.is_empty() {
             return Err(Malformed("a heartbeat with entries").into());
         }
-        let previous = beat.prev_log_id;
         let answer = self.0.raft.append_entries(beat).await.map_err(stopped)?;
-        let answer = answer.into_stream_result(previous, previous);
         match &answer {
             Ok(_) => self.0.parts.contact.heard(leader),
-            Err(StreamAppendError::Conflict(entry)) => self.0.parts.rollbacks.lost(*entry),
-            Err(StreamAppendError::HigherVote(_)) => {}
+            Err(AppendError::Conflict { log_id, .. }) => self.0.parts.rollbacks.lost(*log_id),
+            Err(AppendError::HigherVote(_)) => {}
         }
         Ok(Response::new(wire::from_appended(&answer)))
     }
@@ -244,7 +244,7 @@ impl Peer for PeerPort {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let candidate = sender(&request)?;
-        let asked = wire::to_vote_request(request.into_inner())?;
+        let asked = wire::to_vote_request(request.into_inner(), self.0.parts.log.vote()?)?;
         check_vote(&asked.vote, candidate)?;
         self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
         let term = asked.vote.leader_id.term;
@@ -252,7 +252,8 @@ impl Peer for PeerPort {
         let mut answer = self.0.raft.vote(asked).await.map_err(stopped)?;
         if answer.vote_granted {
             // What was before the vote in the log is as durable as the vote. What the new leader has
-            // sent meanwhile, by the votes of others, may not be yet.
+            // sent meanwhile, by the votes of others, may not be yet. Candidates of version 0.1.0
+            // rely on this.
             let after = self.0.parts.log.last_before(term);
             answer.last_log_id = after.filter(|_| after == before);
         }
@@ -264,10 +265,15 @@ impl Peer for PeerPort {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let candidate = sender(&request)?;
-        let asked = wire::to_vote_request(request.into_inner())?;
+        let asked = wire::to_vote_request(request.into_inner(), None)?;
         check_vote(&asked.vote, candidate)?;
         self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
+        let (term, rank) = (asked.vote.leader_id.term, (asked.last_log_id, candidate));
         let answer = self.0.raft.pre_vote(asked).await.map_err(stopped)?;
+        if answer.vote_granted {
+            let own = (answer.last_log_id, self.0.parts.identity.member_id);
+            self.0.parts.precedence.granted(term, rank > own);
+        }
         Ok(Response::new(wire::from_vote_response(&answer)))
     }
 

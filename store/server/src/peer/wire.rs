@@ -7,7 +7,7 @@
 use kijabi_disk::wal;
 use kijabi_proto::peer as pb;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use openraft::vote::leader_id_std::LeaderId;
@@ -101,44 +101,61 @@ fn to_entry(entry: pb::Entry) -> Result<Entry, Malformed> {
         .map_err(|_| Malformed("an entry that cannot be read"))
 }
 
-pub(crate) fn from_appended(result: &StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub(crate) fn from_appended(result: &AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Result as Answer;
+    let mut samples = Vec::new();
     let result = match result {
         Ok(last) => Answer::Matched(pb::Matched { last: last.as_ref().map(from_id) }),
-        Err(StreamAppendError::Conflict(at)) => Answer::Conflict(from_id(at)),
-        Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(from_vote(vote)),
+        Err(AppendError::Conflict { log_id, hint }) => {
+            samples.extend(hint.iter().flat_map(|hint| &hint.log_ids).map(from_id));
+            Answer::Conflict(from_id(log_id))
+        }
+        Err(AppendError::HigherVote(vote)) => Answer::HigherVote(from_vote(vote)),
     };
-    pb::AppendResponse { result: Some(result) }
+    pb::AppendResponse { result: Some(result), samples }
 }
 
 pub(crate) fn to_appended(
     response: pb::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, Malformed> {
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use pb::append_response::Result as Answer;
     Ok(match response.result.ok_or(Malformed("an empty answer"))? {
         Answer::Matched(matched) => Ok(matched.last.map(to_id)),
-        Answer::Conflict(at) => Err(StreamAppendError::Conflict(to_id(at))),
-        Answer::HigherVote(vote) => Err(StreamAppendError::HigherVote(to_vote(Some(vote))?)),
+        Answer::Conflict(at) => {
+            Err(AppendError::Conflict { log_id: to_id(at), hint: to_hint(response.samples)? })
+        }
+        Answer::HigherVote(vote) => Err(AppendError::HigherVote(to_vote(Some(vote))?)),
     })
+}
+
+fn to_hint(samples: Vec<pb::LogId>) -> Result<Option<ConflictHint<TypeConfig>>, Malformed> {
+    let ascend = samples.is_sorted_by(|a, b| a.index < b.index && a.term <= b.term);
+    if !ascend || samples.last().is_some_and(|last| last.index == u64::MAX) {
+        return Err(Malformed("samples that no log can have"));
+    }
+    Ok((!samples.is_empty()).then(|| ConflictHint::new(samples.into_iter().map(to_id).collect())))
 }
 
 pub(crate) fn from_vote_request(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(from_vote(&request.vote)),
         last: request.last_log_id.as_ref().map(from_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// `own` is the receiver's vote. Only the leader of the term before can have asked for an election.
 pub(crate) fn to_vote_request(
     request: pb::VoteRequest,
+    own: Option<Vote>,
 ) -> Result<VoteRequest<TypeConfig>, Malformed> {
     let vote = to_vote(request.vote)?;
     if vote.committed {
         return Err(Malformed("a request for a vote that is granted already"));
     }
     let mut asked = VoteRequest::new(vote, request.last.map(to_id));
-    asked.leadership_transfer = request.leadership_transfer;
+    let precedes = |own: &Vote| own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+    asked.leadership_transfer_from = own.filter(|own| request.leadership_transfer && precedes(own));
     Ok(asked)
 }
 
@@ -197,6 +214,25 @@ mod tests {
         assert_eq!(from_append(read).unwrap(), sent);
         let first = request(None, &[(0, 0), (1, 1)]);
         assert_eq!(from_append(to_append(first.clone()).unwrap()).unwrap(), first);
+    }
+
+    #[test]
+    fn a_late_transfer_does_not_depose_a_later_leader() {
+        let vote = Some(from_vote(&Vote::new(6, 2)));
+        let request = pb::VoteRequest { vote, last: None, leadership_transfer: true };
+        let authorized = [4, 5, 6].map(|term| {
+            let asked = to_vote_request(request, Some(Vote::new_committed(term, 1))).unwrap();
+            asked.leadership_transfer_from.is_some()
+        });
+        assert_eq!(authorized, [false, true, false]);
+    }
+
+    #[test]
+    fn a_conflict_without_samples_does_not_say_that_the_log_is_empty() {
+        let id = |term, index| pb::LogId { term, index };
+        assert!(to_hint(Vec::new()).unwrap().is_none());
+        assert_eq!(to_hint(vec![id(1, 4), id(3, 9)]).unwrap().unwrap().log_ids.len(), 2);
+        assert!(to_hint(vec![id(3, 9), id(1, 4)]).is_err());
     }
 
     #[test]
