@@ -38,6 +38,12 @@ impl Machine {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
+        // Newer members apply it, so going on without it would give another state.
+        if !Self::knows(batch) {
+            let what =
+                format!("entry {log_index} has a command of a newer version: upgrade this member");
+            return Err(self.broken.insert(StateError(what)).clone());
+        }
         let mut applied = Applied::default();
         let before = self.mvcc.revision();
         for command in &batch.commands {
@@ -61,6 +67,14 @@ impl Machine {
         Ok(applied)
     }
 
+    /// Whether this version knows every command of a batch.
+    pub fn knows(batch: &Batch) -> bool {
+        batch.commands.iter().all(|command| match &command.request {
+            Some(Request::Auth(request)) => request.change.is_some(),
+            request => request.is_some(),
+        })
+    }
+
     fn apply_command(
         &mut self,
         now_ms: u64,
@@ -69,7 +83,6 @@ impl Machine {
         applied: &mut Applied,
     ) -> Result<Outcome, Error> {
         let Some(request) = &command.request else {
-            // A command of a newer version: there is nothing here that could be done about it.
             return Err(Error::UnknownCommand);
         };
         self.refuse_on_alarm(request)?;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
+use kijabi_machine::Machine;
 use kijabi_proto::command::Batch;
 use kijabi_proto::peer as pb;
 use parking_lot::Mutex;
@@ -220,7 +221,7 @@ impl Taker {
         let proposed = self.awaited.proposed(sender);
         let pb::ProposeRequest { term, batch, .. } = request;
         // What cannot be read back would stop every member.
-        if Batch::decode(batch.clone()).is_err() {
+        if !Batch::decode(batch.clone()).is_ok_and(|batch| Machine::knows(&batch)) {
             return Err(Malformed("a batch that cannot be read").into());
         }
         let Ok(_place) = self.places.try_acquire() else { return Ok(false) };
