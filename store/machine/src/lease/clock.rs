@@ -10,6 +10,9 @@
 pub(super) const UNSTAMPED_MS_MAX: i64 = 1_500;
 /// How old the newest stamp in the log may become while there are leases.
 pub(super) const STAMP_INTERVAL_MS: i64 = 1_000;
+/// How far a follower may be ahead of a stamp when it applies it. Should it lead next, the others'
+/// clocks jump by that much, which the extension of leases at a change of leader covers.
+const AHEAD_MS_MAX: i64 = 100;
 
 /// The clock.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +51,11 @@ impl LeaseClock {
         self.since = Some(now_ms);
         self.logged_ms = self.logged_ms.max(stamp_ms);
         is_new
+    }
+
+    /// Pulls a follower back after a stamp: else the gain of a fast clock would add up (LEASE-1).
+    pub(super) fn follow(&mut self) {
+        self.base_ms = self.base_ms.min(self.logged_ms.saturating_add(AHEAD_MS_MAX));
     }
 
     /// The first lease begins, or the member begins to watch: until now, time did not count.

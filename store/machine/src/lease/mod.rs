@@ -171,6 +171,9 @@ impl Leases {
         if self.clock.stamp(now_ms, stamp_ms) {
             meta::put_i64(batch, meta::LEASE_TIME, self.clock.logged_ms());
         }
+        if !self.primary() {
+            self.clock.follow();
+        }
     }
 
     /// Gives a lease its full time again, from the stamp that came with the renewal on; returns the

@@ -106,6 +106,22 @@ fn no_time_passes_while_nothing_comes_through_the_log() {
     assert!(leases.expired(1_000_000, 9).is_empty());
 }
 
+/// LEASE-1: the lead passes over a member whose clock has run 10 % fast for two minutes.
+#[test]
+fn the_gain_of_a_fast_clock_shortens_no_later_lease() {
+    let (state, mut batch) = (MemoryState::default(), StateBatch::default());
+    let [mut fast, mut right] = [(); 2].map(|()| Leases::open(&state, 2).unwrap());
+    for second in 0..=120 {
+        fast.stamp(second * 1_100, second as i64 * 1_000, &mut batch);
+        right.stamp(second * 1_000, second as i64 * 1_000, &mut batch);
+    }
+    granted(&mut right, &state, 120_000, A, 15);
+    fast.promote(132_000, 1_000);
+    right.stamp(120_000, fast.time_ms(132_000), &mut batch);
+    right.promote(120_000, 1_000);
+    assert_eq!(left(&right, 120_000, A), 15);
+}
+
 /// etcd#9888: it never ended there.
 #[test]
 fn a_lease_ends_in_time_however_often_leaders_change() {
