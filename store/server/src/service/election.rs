@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kijabi_base::limits::WATCH_CATCH_UP_REVISIONS_MAX;
-use kijabi_base::tasks;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request as Op;
@@ -18,13 +17,13 @@ use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::v3electionpb as election;
 use kijabi_proto::v3electionpb::election_server::Election;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::recipe::{
     Caller, Lost, Recipe, created_at, end_of, key_of, oldest, op, prefix_of, read_by, revision,
     single, without_code,
 };
+use super::{Responses, until_stopped};
 use crate::watch::Registration;
 
 const NO_LEADER: &str = "election: no leader";
@@ -164,7 +163,7 @@ impl Election for ElectionService {
         self.led(&caller, request).await.map(Response::new).map_err(without_code)
     }
 
-    type ObserveStream = ReceiverStream<Result<election::LeaderResponse, Status>>;
+    type ObserveStream = Responses<election::LeaderResponse>;
 
     async fn observe(
         &self,
@@ -182,8 +181,7 @@ impl Election for ElectionService {
             waiting: VecDeque::new(),
             responses,
         };
-        tasks::spawn_until("observer", self.recipe.store().shutdown().clone(), observer.run());
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        Ok(Response::new(until_stopped("observer", self.recipe.store(), receiver, observer.run())))
     }
 
     async fn resign(

@@ -11,6 +11,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use crate::status::EtcdError;
+
 /// The service.
 pub(crate) struct HealthService {
     shutdown: Shutdown,
@@ -62,6 +64,7 @@ impl Health for HealthService {
                     if known {
                         let _ = responses.send(Ok(answer(ServingStatus::NotServing))).await;
                     }
+                    let _ = responses.send(Err(EtcdError::Stopped.into())).await;
                 }
                 () = responses.closed() => {}
             }

@@ -7,17 +7,16 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kijabi_base::{limits, rng, tasks};
+use kijabi_base::{limits, rng};
 use kijabi_machine::{Error as MachineError, LeaseId, Outcome};
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::lease_server::Lease;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::{Learner, admit};
-use super::stamp;
+use super::{Responses, stamp, until_stopped};
 use crate::access::{self, Credentials, Rpc};
 use crate::error::Error;
 use crate::peer::Link;
@@ -81,7 +80,7 @@ impl Lease for LeaseService {
         }
     }
 
-    type LeaseKeepAliveStream = ReceiverStream<Result<pb::LeaseKeepAliveResponse, Status>>;
+    type LeaseKeepAliveStream = Responses<pb::LeaseKeepAliveResponse>;
 
     async fn lease_keep_alive(
         &self,
@@ -90,11 +89,8 @@ impl Lease for LeaseService {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         let credentials = Credentials::of(&self.store, &request);
         let (responses, receiver) = mpsc::channel(limits::KEEP_ALIVE_HANDED_MAX);
-        let stop = self.store.shutdown().clone();
-        tasks::spawn_until("lease keep-alive", stop, {
-            keep_alive(self.store.clone(), credentials, request.into_inner(), responses)
-        });
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        let work = keep_alive(self.store.clone(), credentials, request.into_inner(), responses);
+        Ok(Response::new(until_stopped("lease keep-alive", &self.store, receiver, work)))
     }
 
     async fn lease_time_to_live(
@@ -193,6 +189,20 @@ fn keeper(store: &Store) -> Option<Keeper> {
     store.route().to(leader).map(|link| Keeper::There(Box::new(link)))
 }
 
+/// Waits for the leader's answer only until another leads: one whose disk hangs never answers.
+async fn of_leader<T>(
+    store: &Store,
+    answer: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let (asked, mut standing) = (store.standing().leader, store.watch_standing());
+    tokio::select! {
+        answer = answer => answer,
+        _ = standing.wait_for(|now| ![0, asked].contains(&now.leader)) => {
+            Err(Error::LeaderChanged.into())
+        }
+    }
+}
+
 /// Renews a lease, here or with the leader's help. Asking twice does no harm,
 /// so it is asked for as long as a request may take.
 async fn renew(store: &Store, id: LeaseId) -> Result<i64, Error> {
@@ -204,11 +214,13 @@ async fn renew(store: &Store, id: LeaseId) -> Result<i64, Error> {
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 },
-                Some(Keeper::There(link)) => match link.lease_renew(id.0, limit).await {
-                    Ok(0) => return Err(MachineError::LeaseNotFound.into()),
-                    Ok(ttl) => return Ok(ttl),
-                    Err(status) => tracing::debug!(%status, "the leader did not renew a lease"),
-                },
+                Some(Keeper::There(link)) => {
+                    match of_leader(store, link.lease_renew(id.0, limit)).await {
+                        Ok(0) => return Err(MachineError::LeaseNotFound.into()),
+                        Ok(ttl) => return Ok(ttl),
+                        Err(status) => tracing::debug!(%status, "the leader did not renew a lease"),
+                    }
+                }
                 None => {}
             }
             tokio::time::sleep(LEADER_POLL).await;
@@ -230,10 +242,12 @@ async fn time_to_live(
                     Err(Error::NotLeader) => {}
                     answer => return answer,
                 },
-                Some(Keeper::There(link)) => match link.lease_time_to_live(*request, limit).await {
-                    Ok(answer) => return Ok(answer),
-                    Err(status) => tracing::debug!(%status, "the leader did not answer"),
-                },
+                Some(Keeper::There(link)) => {
+                    match of_leader(store, link.lease_time_to_live(*request, limit)).await {
+                        Ok(answer) => return Ok(answer),
+                        Err(status) => tracing::debug!(%status, "the leader did not answer"),
+                    }
+                }
                 None => {}
             }
             tokio::time::sleep(LEADER_POLL).await;

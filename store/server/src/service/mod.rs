@@ -20,11 +20,17 @@ pub(crate) mod recipe;
 mod snapshot;
 pub(crate) mod watch;
 
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 pub(crate) use hash::{CompactionHashes, hash_kv};
+use kijabi_base::tasks;
 use kijabi_machine::Outcome;
 use kijabi_proto::etcdserverpb::ResponseHeader;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::status::EtcdError;
 use crate::store::Store;
 
 /// Fills ids and term into a header whose revision is known.
@@ -37,4 +43,22 @@ pub(crate) fn stamp(store: &Store, header: &mut Option<ResponseHeader>) {
 pub(crate) fn mismatch(outcome: &Outcome) -> Status {
     tracing::error!(?outcome, "unexpected result type for a command");
     Status::internal("etcdserver: outcome does not fit the request")
+}
+
+/// The responses of a streaming call.
+pub(crate) type Responses<T> = BoxStream<'static, Result<T, Status>>;
+
+/// Runs `work`, which sends to `responses`, until the member stops. The stream then ends with
+/// `Unavailable`: after status OK, clients such as jetcd open no new one.
+fn until_stopped<T: Send + 'static>(
+    name: &'static str,
+    store: &Store,
+    responses: mpsc::Receiver<Result<T, Status>>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> Responses<T> {
+    let stop = store.shutdown().clone();
+    tasks::spawn_until(name, stop.clone(), work);
+    let end = async move { stop.is_triggered().then(|| Err(EtcdError::Stopped.into())) };
+    let end = futures::stream::once(end).filter_map(std::future::ready);
+    ReceiverStream::new(responses).chain(end).boxed()
 }
