@@ -2,8 +2,10 @@
 //!
 //! Owns: the first reason. Must not know: who waits for it.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use tokio::sync::watch;
 
 /// Why a member stopped itself.
@@ -46,6 +48,13 @@ impl Fatal {
     /// Stops the member without a fault: the cluster has no place for it any more.
     pub(crate) fn leave(&self, why: impl Into<Arc<str>>) {
         self.end(MemberError { why: why.into(), left: true });
+    }
+
+    /// Runs a part without which the member cannot work, and stops the member if it panics.
+    pub(crate) async fn guard(self, name: &'static str, part: impl Future<Output = ()>) {
+        if AssertUnwindSafe(part).catch_unwind().await.is_err() {
+            self.stop(format!("the {name} panicked"));
+        }
     }
 
     fn end(&self, error: MemberError) {

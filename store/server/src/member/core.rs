@@ -154,8 +154,9 @@ fn run_store(
     // They run with Raft: there is one of them for each write or read, and nothing beside.
     let crew = opened.crew.spawner();
     let proposing = propose::run(proposal_queue, carrier, crew.clone());
-    crew.spawn_until(halt.clone(), proposing);
-    crew.spawn_until(halt.clone(), barrier::run(barrier_queue, barrier));
+    crew.spawn_until(halt.clone(), fatal.clone().guard("proposer", proposing));
+    let reading = barrier::run(barrier_queue, barrier);
+    crew.spawn_until(halt.clone(), fatal.clone().guard("read barrier", reading));
     let renewing = leases::renew(renewal_queue, store.clone());
     tasks::spawn_until("lease-renewals", halt.clone(), renewing);
     let liveness = consensus::Liveness {

@@ -31,6 +31,7 @@ use crate::transfer;
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
 
 /// The service.
+#[derive(Clone)]
 pub(crate) struct MaintenanceService {
     store: Store,
     applier: Applier,
@@ -41,6 +42,23 @@ impl MaintenanceService {
     /// The service on `store`; the applier has the state that is hashed and copied.
     pub(crate) fn new(store: Store, applier: Applier, size: DatabaseSize) -> Self {
         Self { store, applier, size }
+    }
+
+    async fn compact_files(self) -> Result<(), Status> {
+        let state = self.applier.state();
+        let (metrics, begun) = (self.store.metrics(), clock::now());
+        let path = self.store.config().data_dir.join("member/snap").display().to_string();
+        let before = drivers::sizes(&self.applier);
+        lines::defragmenting(&path, before);
+        metrics.disk.defragmenting();
+        let done = tasks::blocking(move || state.compact_files()).await;
+        metrics.disk.defragmented(begun.elapsed());
+        done.map_err(|error| internal(&error))?;
+        self.applier.renew_snapshot().await.map_err(|error| internal(&error))?;
+        // Whoever disarms the quota's alarm next finds the new size.
+        self.size.measure(&self.applier);
+        lines::defragmented(&path, before, drivers::sizes(&self.applier), begun.elapsed());
+        Ok(())
     }
 }
 
@@ -119,19 +137,9 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Answers)?;
         access::caller(&self.store, &request, Rpc::Defragment).await?;
-        let state = self.applier.state();
-        let (metrics, begun) = (self.store.metrics(), clock::now());
-        let path = self.store.config().data_dir.join("member/snap").display().to_string();
-        let before = drivers::sizes(&self.applier);
-        lines::defragmenting(&path, before);
-        metrics.disk.defragmenting();
-        let done = tasks::blocking(move || state.compact_files()).await;
-        metrics.disk.defragmented(begun.elapsed());
-        done.map_err(|error| internal(&error))?;
-        self.applier.renew_snapshot().await.map_err(|error| internal(&error))?;
-        // Whoever disarms the quota's alarm next finds the new size.
-        self.size.measure(&self.applier);
-        lines::defragmented(&path, before, drivers::sizes(&self.applier), begun.elapsed());
+        // To its end, also if the client gives up: until then the old files are kept, too.
+        let compacting = tasks::detach("defragment", self.clone().compact_files());
+        compacting.await.map_err(|error| internal(&error))??;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 

@@ -42,9 +42,10 @@ pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<B
     let (state, home) = (applier.state(), applier.home().clone());
     let database = tasks::upkeep("snapshot", move || -> Result<_, String> {
         let file = home.scratch().map_err(|error| error.to_string())?;
-        write_database(&state, file).map_err(|error| error.to_string())
+        // The permit stays with the work, which goes on if the client gives up.
+        Ok((write_database(&state, file).map_err(|error| error.to_string())?, room))
     });
-    let database = database.await.ok_or_else(failed)?.map_err(|e| internal(&e))?;
+    let (database, room) = database.await.ok_or_else(failed)?.map_err(|e| internal(&e))?;
     let at = (database.bytes, database.revision);
     lines::snapshot_to_client(at, STORAGE_VERSION, None);
     let (blobs, receiver) = mpsc::channel(BLOBS_MAX);

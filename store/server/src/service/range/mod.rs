@@ -239,9 +239,10 @@ impl Reader {
                 (machine.txn_read(request)?, machine.state())
             };
             let memory = self.turns.memory(plan.bytes(), plan.row_count()).await?;
-            let fetched = tasks::blocking(move || plan.fetch(&*state)).await;
-            drop(turn);
-            match fetched.map_err(|_| Error::Stopped)? {
+            // The permits stay with the work, which goes on if the client gives up.
+            let fetching = tasks::blocking(move || (plan.fetch(&*state), memory, turn));
+            let (fetched, memory, _) = fetching.await.map_err(|_| Error::Stopped)?;
+            match fetched {
                 Err(MachineError::Compacted) => {}
                 result => {
                     let mut response = Response::new(result?);
