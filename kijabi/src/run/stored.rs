@@ -20,8 +20,10 @@ const REMEDY: &str = "run `kijabi reset` and then `kijabi join`, or on the only 
 /// An error if the store had data here that is gone.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     let store = data.join(up::STORE_FOLDER);
+    // A member restores its identity from the other file, or refuses to start.
+    let has = |file: &&str| store.join("member").join(file).exists();
     ensure!(
-        !data.join(MARK).exists() || store.join("member").join("identity").exists(),
+        !data.join(MARK).exists() || ["identity", "peers"].iter().any(has),
         "the store's data is gone from {} (there is no member/identity): if it has a disk of its \
          own, mount that; if it is lost, {REMEDY}",
         store.display()

@@ -59,7 +59,11 @@ pub(super) async fn follow_store(member: &Member) -> Infallible {
     let mut ticks = clock::every(STORE_EVERY);
     loop {
         ticks.tick().await;
-        let Some(now) = member.vitals() else { continue };
+        let Some(now) = member.vitals() else {
+            // It is being repaired.
+            STORE[0].with_label_values(NONE).set(0);
+            continue;
+        };
         let values = [u64::from(now.has_leader), now.voters, now.size_bytes, now.quota_bytes];
         for (gauge, value) in STORE.iter().zip(values) {
             gauge.with_label_values(NONE).set(value as i64);

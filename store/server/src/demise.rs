@@ -25,8 +25,8 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::consensus::Raft;
 use crate::consensus::types::{LogId, Vote};
+use crate::consensus::{Network, Raft};
 use crate::limits::DEMISE_PROBES_MAX;
 use crate::peer::wire::{from_id, to_id};
 use crate::peer::{Route, Streams};
@@ -54,6 +54,7 @@ const UNREACHABLE_TIMEOUTS: u32 = 3;
 #[derive(Clone)]
 pub(crate) struct Demise {
     route: Route,
+    network: Network,
     streams: Streams,
     election_timeout: Duration,
     /// One look at a time for each member that asks, and this one.
@@ -87,10 +88,16 @@ enum Round {
 // === impl Demise ===
 
 impl Demise {
-    pub(crate) fn new(route: Route, streams: Streams, election_timeout: Duration) -> Self {
+    pub(crate) fn new(
+        route: Route,
+        network: Network,
+        streams: Streams,
+        election_timeout: Duration,
+    ) -> Self {
         let probes = Arc::new(Semaphore::new(DEMISE_PROBES_MAX));
         Self {
             route,
+            network,
             streams,
             election_timeout,
             probes,
@@ -154,7 +161,7 @@ impl Demise {
             (seen.id, seen.vote, joint)
         };
         let is_voter = joint.iter().any(|voters| voters.contains(&own));
-        if !is_voter || leader.leader_id.voted_for == own {
+        if !is_voter || !self.network.may_lead() || leader.leader_id.voted_for == own {
             return Round::Over;
         }
         match self.look(&leader).await {

@@ -18,6 +18,11 @@ pub struct MemberError {
 }
 
 impl MemberError {
+    /// A fault.
+    pub(crate) fn new(why: impl Into<Arc<str>>) -> Self {
+        Self { why: why.into(), left: false }
+    }
+
     /// Whether the cluster has no place for the member any more.
     pub(crate) fn has_left(&self) -> bool {
         self.left
@@ -42,7 +47,7 @@ impl Fatal {
 
     /// Stops the member. The first reason counts.
     pub(crate) fn stop(&self, why: impl Into<Arc<str>>) {
-        self.end(MemberError { why: why.into(), left: false });
+        self.end(MemberError::new(why));
     }
 
     /// Stops the member without a fault: the cluster has no place for it any more.

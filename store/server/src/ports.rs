@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::remote::MembershipPort;
 use crate::config::{Config, TlsFiles};
 use crate::crew::Spawner;
+use crate::front::Handler;
 use crate::logging::lines::{self, Served};
 use crate::peer::PeerPort;
 use crate::serve::{
@@ -67,6 +68,44 @@ impl Ports {
     /// Those for other members.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Bound> {
         self.members.iter()
+    }
+
+    /// The settings with the ports that the system chose, for a restart in this process.
+    pub(crate) fn pin(&self, mut config: Config) -> Config {
+        for (urls, bound) in [
+            (&mut config.listen_client_urls, &self.clients),
+            (&mut config.listen_client_http_urls, &self.http_clients),
+            (&mut config.listen_metrics_urls, &self.monitoring),
+            (&mut config.listen_peer_urls, &self.members),
+        ] {
+            if urls.iter().any(|url| url.ends_with(":0")) {
+                *urls = bound.iter().flat_map(Bound::urls).collect();
+            }
+        }
+        config
+    }
+
+    /// Lets `handler` answer clients and monitoring in the member's place, until the shutdown.
+    /// Other members are refused.
+    pub(crate) async fn serve_instead(
+        self,
+        config: &Config,
+        handler: Arc<dyn Handler>,
+        shutdown: &Shutdown,
+    ) {
+        drop(self.members);
+        let service = Service {
+            role: Role::Guest(handler),
+            protocols: Protocols::Both,
+            max_concurrent_streams: config.max_concurrent_streams,
+            keep_alive: config.keep_alive,
+        };
+        let serving: Vec<_> = [self.clients, self.http_clients, self.monitoring]
+            .into_iter()
+            .flatten()
+            .map(|bound| serve::run(bound, service.clone(), shutdown.clone()))
+            .collect();
+        futures::future::join_all(serving).await;
     }
 
     /// Begins to accept other members.

@@ -19,6 +19,7 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::access::Access;
+use crate::condition::Condition;
 use crate::config::Config;
 use crate::error::Error;
 use crate::integrity::Integrity;
@@ -96,6 +97,7 @@ struct Inner {
     access: Arc<Access>,
     shutdown: Shutdown,
     integrity: Integrity,
+    condition: Condition,
     compaction_hashes: Arc<CompactionHashes>,
 }
 
@@ -117,6 +119,7 @@ pub(crate) struct StoreParts {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) access: Arc<Access>,
     pub(crate) shutdown: Shutdown,
+    pub(crate) condition: Condition,
 }
 
 // === impl Store ===
@@ -139,6 +142,7 @@ impl Store {
             metrics,
             access,
             shutdown,
+            condition,
         } = parts;
         let integrity = Integrity::new(&shutdown);
         Self(Arc::new(Inner {
@@ -158,6 +162,7 @@ impl Store {
             metrics,
             access,
             shutdown,
+            condition,
             integrity,
             compaction_hashes: Arc::default(),
         }))
@@ -346,6 +351,11 @@ impl Store {
         &self.0.integrity
     }
 
+    /// What is wrong with its disk.
+    pub(crate) fn condition(&self) -> &Condition {
+        &self.0.condition
+    }
+
     /// The hashes of what was compacted last.
     pub(crate) fn compaction_hashes(&self) -> &Arc<CompactionHashes> {
         &self.0.compaction_hashes
@@ -356,7 +366,7 @@ impl Store {
         let mut alarms = self.0.machine.read().alarms();
         let own =
             pb::AlarmMember { member_id: self.0.member_id, alarm: pb::AlarmType::Corrupt.into() };
-        if self.0.integrity.is_corrupt() && !alarms.contains(&own) {
+        if self.0.condition.damage().is_some() && !alarms.contains(&own) {
             alarms.push(own);
         }
         alarms

@@ -7,7 +7,6 @@ import tarfile
 
 import pytest
 
-from harness import eventually
 from harness.released import DATA, Member, b64
 from harness.servers import Servers, stop
 from life import long
@@ -40,8 +39,7 @@ def test_any_damaged_file(start, capfd):
         member = start(servers, whole)
         for number in range(35):
             member.ask("kv/put", key=b64(f"n{number}"), value=b64("v" * 100))
-        expected, last = keys(member), int(member.ask("maintenance/status")["raftAppliedIndex"])
-        eventually(lambda: int.from_bytes((whole / "member/reach").read_bytes()[:8], "little") >= last)
+        expected = keys(member)
         stop(member.process)
         files = [it.relative_to(whole) for it in whole.rglob("*") if it.is_file()]
         outcomes = {}

@@ -9,7 +9,8 @@ mod stream;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kijabi_machine::state::StateError;
+use bytes::Bytes;
+use kijabi_machine::state::{StateError, Table};
 
 pub use stream::{StreamError, receive, send, verify};
 
@@ -39,15 +40,7 @@ impl StateHome {
     pub fn open(dir: &Path) -> Result<(Self, State), StateError> {
         let failed = |error: io::Error| StateError(format!("{}: {error}", dir.display()));
         RealVfs.create_dir(dir).map_err(failed)?;
-        let current = match small::load(&dir.join(CURRENT)).map_err(failed)? {
-            Some(name) => String::from_utf8_lossy(&name).into_owned(),
-            None => FIRST.to_owned(),
-        };
-        if !current.starts_with("state-") || current.contains('/') {
-            let what = format!("{CURRENT} names {current:?}, which is not a state directory");
-            return Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)));
-        }
-        check_whole(dir, &current).map_err(failed)?;
+        let current = current(dir).map_err(failed)?;
         // First: the others are no leftovers unless this one is good.
         let state = State::open(&dir.join(&current));
         let state = state.map_err(|error| failed(io::Error::other(error.0)))?;
@@ -55,7 +48,37 @@ impl StateHome {
         Ok((Self { dir: dir.to_owned() }, state))
     }
 
-    /// Links the state as it is now; the caller keeps writers away.
+    /// Reads one row of the current state in `dir`, and changes no file. Also gives the file that
+    /// lists the state's tables: RocksDB takes some damage in it for its end, and
+    /// [`StateHome::open`] would then remove the tables that are listed later.
+    pub fn peek(
+        dir: &Path,
+        table: Table,
+        key: &[u8],
+    ) -> Result<(PathBuf, Option<Bytes>), StateError> {
+        if !dir.exists() {
+            return Ok((dir.to_owned(), None));
+        }
+        let failed = |error: io::Error| StateError(format!("{}: {error}", dir.display()));
+        let state = dir.join(current(dir).map_err(failed)?);
+        if !has_tables(&state).map_err(failed)? {
+            return Ok((state, None));
+        }
+        let name = std::fs::read_to_string(state.join(CURRENT)).unwrap_or_default();
+        let manifest = Some(state.join(name.trim_end())).filter(|path| path.is_file());
+        let manifest = manifest.unwrap_or_else(|| state.join(CURRENT));
+        match State::peek(&state, table, key) {
+            Ok(row) => Ok((manifest, row)),
+            Err(error) => Err(StateError(format!("{}: {}", manifest.display(), error.0))),
+        }
+    }
+
+    /// Removes the files of a state, once it is closed, after another one was adopted.
+    pub fn retire(state: &State) {
+        state.obsolete.get_or_init(|| Checkpoint { path: state.path().to_owned() });
+    }
+
+    /// Links the state as it is after some batch that is written by now.
     pub fn checkpoint(&self, state: &State, name: &str) -> Result<Checkpoint, StateError> {
         let path = self.dir.join(format!("checkpoint-{name}"));
         remove(&path)?;
@@ -128,6 +151,25 @@ impl Drop for Checkpoint {
     }
 }
 
+/// The name of the current state.
+fn current(dir: &Path) -> io::Result<String> {
+    let current = match small::load(&dir.join(CURRENT))? {
+        Some(name) => String::from_utf8_lossy(&name).into_owned(),
+        None => FIRST.to_owned(),
+    };
+    if !current.starts_with("state-") || current.contains('/') {
+        let what = format!("{CURRENT} names {current:?}, which is not a state directory");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+    }
+    check_whole(dir, &current)?;
+    Ok(current)
+}
+
+fn has_tables(state: &Path) -> io::Result<bool> {
+    let is_table = |name: &String| Path::new(name).extension().is_some_and(|it| it == "sst");
+    Ok(state.exists() && RealVfs.list(state)?.iter().any(is_table))
+}
+
 /// An error if an empty state would begin in place of one that has lost a file, and delete the rest.
 fn check_whole(dir: &Path, current: &str) -> io::Result<()> {
     let missing = |path: PathBuf| {
@@ -141,9 +183,8 @@ fn check_whole(dir: &Path, current: &str) -> io::Result<()> {
         let has_other = RealVfs.list(dir)?.iter().any(|name| name.starts_with("state-"));
         return if has_other { missing(pointer) } else { Ok(()) };
     }
-    let is_table = |name: &String| Path::new(name).extension().is_some_and(|it| it == "sst");
     // RocksDB's own pointer has the same name.
-    if !state.join(CURRENT).exists() && RealVfs.list(&state)?.iter().any(is_table) {
+    if !state.join(CURRENT).exists() && has_tables(&state)? {
         return missing(state.join(CURRENT));
     }
     Ok(())
@@ -175,8 +216,7 @@ fn remove(path: &Path) -> Result<(), StateError> {
 mod tests {
     use std::ops::ControlFlow;
 
-    use bytes::Bytes;
-    use kijabi_machine::state::{StateBatch, StateView as _, Table};
+    use kijabi_machine::state::{StateBatch, StateView as _};
 
     use super::*;
 

@@ -12,7 +12,7 @@ use kijabi_machine::state::{StateError, Table, VisitPair, Wanted, is_large};
 use kijabi_machine::{is_record_head, record_head};
 use rocksdb::{ColumnFamily, DBRawIterator, ReadOptions, Snapshot, WriteBatch};
 
-use super::{State, failed};
+use super::State;
 
 /// The column family's name.
 pub(super) const LARGE: &str = "large";
@@ -127,7 +127,7 @@ impl State {
         let mut large = get(self.large(), true);
         for (key, is_large) in keys {
             let found = if *is_large { large.next() } else { small.next() };
-            match found.transpose().map_err(failed)?.flatten() {
+            match found.transpose().map_err(|error| self.failed(error))?.flatten() {
                 Some(record) if !is_record_head(&record) => visit(Some(&record)),
                 // It is not where it was believed to be.
                 None if !is_large => visit(None),
@@ -153,7 +153,7 @@ impl State {
             }
             let records = large
                 .get_or_insert_with(|| self.db.raw_iterator_cf_opt(self.large(), scan.options(to)));
-            match record_at(records, key) {
+            match record_at(self, records, key) {
                 Ok(record) => visit(key, record),
                 Err(error) => {
                     broken = Some(error);
@@ -166,14 +166,18 @@ impl State {
 }
 
 /// Moves on to the record of a key, which is the next one or a later one.
-fn record_at<'a>(records: &'a mut DBRawIterator<'_>, key: &[u8]) -> Result<&'a [u8], StateError> {
+fn record_at<'a>(
+    state: &State,
+    records: &'a mut DBRawIterator<'_>,
+    key: &[u8],
+) -> Result<&'a [u8], StateError> {
     if records.valid() {
         records.next();
     }
     if records.key() != Some(key) {
         records.seek(key);
     }
-    records.status().map_err(failed)?;
+    records.status().map_err(|error| state.failed(error))?;
     match records.item() {
         Some((found, record)) if found == key => Ok(record),
         _ => Err(StateError(format!("the record of the row {key:?} is missing"))),

@@ -4,16 +4,18 @@
 //! trap: a written batch is visible at once but durable only after a flush, all tables together,
 //! so what a crash leaves is the state at some earlier applied index, whole (APPLY-1).
 
+mod damage;
 mod large;
 mod options;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use damage::is_damage;
 use kijabi_base::limits;
 use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
@@ -32,6 +34,9 @@ pub struct State {
     cache: Cache,
     /// Whether there are, or may be, large records apart from their heads.
     has_large: AtomicBool,
+    damage: OnceLock<StateError>,
+    /// Removes the files of a state that another has replaced. After `db`, too.
+    pub(crate) obsolete: OnceLock<crate::snapshot::Checkpoint>,
     /// Those who wait in [`State::close`]. After `db`, so that it is dropped after it.
     closers: parking_lot::Mutex<Vec<mpsc::Sender<()>>>,
 }
@@ -94,7 +99,9 @@ impl State {
         let db = db.map_err(failed)?;
         let has_large = AtomicBool::new(false);
         let closers = parking_lot::Mutex::default();
-        let mut state = Self { db, path: path.to_owned(), cache, has_large, closers };
+        let (damage, obsolete) = Default::default();
+        let mut state =
+            Self { db, path: path.to_owned(), cache, has_large, damage, obsolete, closers };
         state.has_large = state.has_any(large::LARGE)?.into();
         Ok(state)
     }
@@ -121,7 +128,7 @@ impl State {
         }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(writes, &options).map_err(failed)
+        self.db.write_opt(writes, &options).map_err(|error| self.failed(error))
     }
 
     /// Makes everything written so far durable.
@@ -129,7 +136,7 @@ impl State {
         let families: Vec<&ColumnFamily> = self.families().collect();
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&families, &options).map_err(failed)
+        self.db.flush_cfs_opt(&families, &options).map_err(|error| self.failed(error))
     }
 
     /// Waits until all other owners have dropped the state and its files are closed, so that this
@@ -147,7 +154,7 @@ impl State {
         let mut size = 0;
         for family in self.families() {
             let files = self.db.property_int_value_cf(family, "rocksdb.total-sst-files-size");
-            size += files.map_err(failed)?.unwrap_or_default();
+            size += files.map_err(|error| self.failed(error))?.unwrap_or_default();
         }
         Ok(size)
     }
@@ -180,8 +187,9 @@ impl State {
 
     /// Links the state as it is now into the new folder `to`, durable.
     pub fn checkpoint(&self, to: &Path) -> Result<(), StateError> {
-        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(failed)?;
-        checkpoint.create_checkpoint(to).map_err(failed)
+        let checkpoint =
+            rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(|error| self.failed(error))?;
+        checkpoint.create_checkpoint(to).map_err(|error| self.failed(error))
     }
 
     /// Visits all pairs of all tables on one consistent view, until `visit` breaks.
@@ -225,7 +233,7 @@ impl State {
     fn has_any(&self, name: &str) -> Result<bool, StateError> {
         let mut pairs = self.db.raw_iterator_cf(self.named(name));
         pairs.seek_to_first();
-        pairs.status().map_err(failed)?;
+        pairs.status().map_err(|error| self.failed(error))?;
         Ok(pairs.valid())
     }
 
@@ -247,7 +255,8 @@ impl State {
         key: &[u8],
         options: &ReadOptions,
     ) -> Result<Option<Bytes>, StateError> {
-        let found = self.db.get_pinned_cf_opt(family, key, options).map_err(failed)?;
+        let found =
+            self.db.get_pinned_cf_opt(family, key, options).map_err(|error| self.failed(error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -281,7 +290,7 @@ impl State {
             pairs.next();
         }
         // It is not valid at the end, and not after a failure.
-        pairs.status().map_err(failed)
+        pairs.status().map_err(|error| self.failed(error))
     }
 }
 

@@ -8,6 +8,8 @@
 mod damage;
 mod error;
 mod frame;
+mod inspect;
+mod mark;
 mod memory;
 mod queue;
 mod recover;
@@ -28,6 +30,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub use error::WalError;
 use frame::{ENTRY_PREFIX_BYTES, Record};
+pub use inspect::Inspection;
 use memory::Found;
 use queue::{Inner, Shared};
 use writer::{Job, Writer};
@@ -120,12 +123,20 @@ impl Wal {
     /// Opens the log in `dir`, or begins one. Repairs what a crash may leave; what was acknowledged
     /// and is damaged is an error.
     pub fn open(vfs: Arc<dyn Vfs>, dir: &Path, options: WalOptions) -> Result<Self, WalError> {
-        let recover::Recovered { mut memory, segments, offset } =
-            recover::recover(&*vfs, dir, &options)?;
+        Inspection::of(vfs, dir, options)?.open(None)
+    }
+
+    fn start(
+        vfs: Arc<dyn Vfs>,
+        dir: &Path,
+        options: WalOptions,
+        recover::Recovered { mut memory, segments, offset }: recover::Recovered,
+        mark: Option<mark::Mark>,
+    ) -> Result<Self, WalError> {
         memory.evict();
         let written = memory.hard.clone();
         let shared = Arc::new(Shared::new(vfs, dir, options, memory));
-        let writer = Writer::new(Arc::clone(&shared), segments, offset, written);
+        let writer = Writer::new(Arc::clone(&shared), segments, offset, written, mark);
         let writer = Arc::new(Mutex::new(writer));
         let (jobs, writes) = (Arc::clone(&shared), Arc::clone(&writer));
         let thread = std::thread::Builder::new()
@@ -277,7 +288,18 @@ impl Wal {
                     self.0.shared.read_place(&place, id).map(|data| LogEntry { id, kind, data })
                 }
             })
-            .collect()
+            .collect::<Result<_, _>>()
+            .inspect_err(|error| _ = self.0.shared.unreadable.set(error.clone()))
+    }
+
+    /// The first error that a read has met.
+    pub fn damage(&self) -> Option<&WalError> {
+        self.0.shared.unreadable.get()
+    }
+
+    /// A number that names the write which is under way, if one is.
+    pub fn write_under_way(&self) -> Option<u64> {
+        self.0.shared.inner.lock().write_under_way()
     }
 
     /// The last saved vote.

@@ -5,7 +5,7 @@
 //! batch writes alone until [`Shared::end_turn`], so that what is written keeps the order of calls.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,7 @@ pub(super) struct Shared {
     pub(super) options: WalOptions,
     pub(super) inner: Mutex<Inner>,
     pub(super) wake: Condvar,
+    pub(super) unreadable: OnceLock<WalError>,
 }
 
 pub(super) struct Inner {
@@ -66,7 +67,7 @@ impl Shared {
     pub(super) fn new(vfs: Arc<dyn Vfs>, dir: &Path, options: WalOptions, memory: Memory) -> Self {
         let inner = Inner::new(memory);
         let (dir, inner) = (dir.to_owned(), Mutex::new(inner));
-        Self { vfs, dir, options, inner, wake: Condvar::new() }
+        Self { vfs, dir, options, inner, wake: Condvar::new(), unreadable: OnceLock::new() }
     }
 
     pub(super) fn lock(&self) -> Result<MutexGuard<'_, Inner>, WalError> {
@@ -189,6 +190,11 @@ impl Inner {
             closed: false,
             failed: None,
         }
+    }
+
+    /// The number of the last job in the batch that is being written.
+    pub(super) fn write_under_way(&self) -> Option<u64> {
+        self.writing.then(|| self.issued - self.jobs.len() as u64)
     }
 
     /// Queues a job under the next number (WAL-2).

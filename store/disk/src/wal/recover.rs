@@ -4,13 +4,14 @@
 //! rotation, leftovers of a removal). Must not know: Raft. A newcomer's trap: only what nobody was
 //! told about may be cut off; everything else is an error that names the file and the offset.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::error::WalError;
 use super::frame::Record;
+use super::mark::Position;
 use super::memory::{Memory, Place};
 use super::segment::{self, HardState, Scanned, Segment};
 use super::{LogEntry, LogId, WalOptions};
@@ -24,12 +25,33 @@ pub(crate) struct Recovered {
     pub(crate) offset: u64,
 }
 
-pub(crate) fn recover(
+/// A log that was read, with nothing changed yet.
+pub(super) struct Replayed {
+    pub(super) memory: Memory,
+    segments: Vec<(Arc<Segment>, Option<u64>)>,
+    last: Option<Scanned>,
+    /// Where the last segment's part begins that no later write shows to be synced.
+    unconfirmed: u64,
+    /// A last segment whose creation was interrupted.
+    unfinished: Option<PathBuf>,
+    next_sequence: u64,
+}
+
+impl Replayed {
+    /// Where the intact frames end.
+    pub(super) fn end(&self) -> Position {
+        let end = |last: &Scanned| Position { sequence: last.segment.sequence, offset: last.end };
+        self.last.as_ref().map(end).unwrap_or_default()
+    }
+}
+
+/// Reads the log. Changes nothing.
+pub(super) fn replay(
     vfs: &dyn Vfs,
     dir: &Path,
     options: &WalOptions,
-) -> Result<Recovered, WalError> {
-    vfs.create_dir(dir).map_err(|error| WalError::io(dir, error))?;
+) -> Result<Replayed, WalError> {
+    let (mut unconfirmed, mut unfinished) = (0, None);
     let sequences = newest_run(vfs, dir)?;
     let mut replay = Replay {
         memory: Memory::new(HardState::default(), options.cache_bytes_max),
@@ -46,8 +68,7 @@ pub(crate) fn recover(
                 let what = "the segment is empty, but later ones exist";
                 return Err(WalError::corrupt(path, 0, what));
             }
-            tracing::warn!(path = %path.display(), "removed a segment that was being created");
-            vfs.remove(&path).map_err(|error| WalError::io(&path, error))?;
+            unfinished = Some(path);
             break;
         };
         if let Some(earlier) = last.take()
@@ -56,6 +77,7 @@ pub(crate) fn recover(
             let what = "the segment ends too early: a later segment exists";
             return Err(WalError::corrupt(&earlier.segment.path, earlier.end, what));
         }
+        unconfirmed = scanned.frames.last().map_or(0, |(_, frame)| frame.durable_to.into());
         let mut scanned = replay.segment(scanned)?;
         room = std::mem::take(&mut scanned.content).try_into_mut().unwrap_or_default();
         last = Some(scanned);
@@ -63,18 +85,30 @@ pub(crate) fn recover(
     }
     let Replay { mut memory, segments } = replay;
     memory.settle(dir)?;
+    let next_sequence = sequences.last().map_or(1, |last| last + 1);
+    Ok(Replayed { memory, segments, last, unconfirmed, unfinished, next_sequence })
+}
+
+/// Repairs what a crash may leave, so that the log can be written.
+pub(super) fn recover(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    options: &WalOptions,
+    Replayed { memory, segments, last, unconfirmed, unfinished, next_sequence }: Replayed,
+) -> Result<Recovered, WalError> {
+    vfs.create_dir(dir).map_err(|error| WalError::io(dir, error))?;
+    if let Some(path) = unfinished {
+        tracing::warn!(path = %path.display(), "removed a segment that was being created");
+        vfs.remove(&path).map_err(|error| WalError::io(&path, error))?;
+    }
     // A process that was killed may have left writes and names that no sync has covered yet; from
     // here on they count as durable (WAL-1).
     if let Some(last) = &last {
-        let segment = &last.segment;
-        segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
+        rewrite(last, unconfirmed).map_err(|error| WalError::io(&last.segment.path, error))?;
         vfs.sync_dir(dir).map_err(|error| WalError::io(dir, error))?;
     }
     match last {
-        None => {
-            let next = sequences.last().map_or(1, |last| last + 1);
-            start_segment(vfs, dir, next, memory, segments, options)
-        }
+        None => start_segment(vfs, dir, next_sequence, memory, segments, options),
         Some(last) if last.sealed => {
             let next = last.segment.sequence + 1;
             start_segment(vfs, dir, next, memory, segments, options)
@@ -88,11 +122,24 @@ pub(crate) fn recover(
     }
 }
 
+/// Writes the end of a segment again, and syncs. After a failed sync Linux keeps the pages but marks
+/// them clean, so a sync alone would not bring them to the disk.
+fn rewrite(last: &Scanned, from: u64) -> std::io::Result<()> {
+    let file = &last.segment.file;
+    let mut tail = vec![0; last.end.saturating_sub(from) as usize];
+    file.read_at(from, &mut tail)?;
+    file.write_at(from, &tail)?;
+    file.sync_data()
+}
+
 /// The sequences of the segments in the folder. Segments are removed oldest first, but a crash may
 /// bring one back: what stands before a gap is such a leftover. [`Memory::settle`] makes sure that
 /// nothing is missing without it.
 fn newest_run(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<u64>, WalError> {
-    let names = vfs.list(dir).map_err(|error| WalError::io(dir, error))?;
+    let names = match vfs.list(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(|error| WalError::io(dir, error))?,
+    };
     let mut sequences: Vec<u64> =
         names.iter().filter_map(|name| segment::parse_name(name)).collect();
     sequences.sort_unstable();

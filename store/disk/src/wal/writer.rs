@@ -11,6 +11,7 @@ use kijabi_base::check;
 use super::Callback;
 use super::error::WalError;
 use super::frame::{self, Record};
+use super::mark::{Mark, Position};
 use super::memory::Place;
 use super::queue::Shared;
 use super::segment::{self, HardState, Segment};
@@ -49,6 +50,7 @@ pub(crate) struct Writer {
     /// The number of the last job that was written, and of the last one that a sync has covered.
     last_written: u64,
     last_synced: u64,
+    mark: Option<Mark>,
 }
 
 /// Ends the log if whoever writes panics.
@@ -66,11 +68,12 @@ impl Drop for Panics<'_> {
 // === impl Writer ===
 
 impl Writer {
-    pub(crate) fn new(
+    pub(super) fn new(
         shared: Arc<Shared>,
         segments: Vec<(Arc<Segment>, Option<u64>)>,
         offset: u64,
         written: HardState,
+        mark: Option<Mark>,
     ) -> Self {
         let (reserved, durable) = (offset, offset);
         Self {
@@ -83,6 +86,7 @@ impl Writer {
             buffer: Vec::new(),
             last_written: 0,
             last_synced: 0,
+            mark,
         }
     }
 
@@ -187,6 +191,10 @@ impl Writer {
         segment.file.sync_data().map_err(|error| WalError::io(&segment.path, error))?;
         (self.durable, self.last_synced) = (self.offset, self.last_written);
         let took = started.elapsed();
+        let end = Position { sequence: segment.sequence, offset: self.durable };
+        if let Some(Err(error)) = self.mark.as_ref().map(|mark| mark.write(end)) {
+            tracing::debug!(%error, "the end of the log was not marked");
+        }
         self.shared.synced(took);
         (self.shared.options.on_sync)(self.buffer.len(), took);
         Ok(())
@@ -260,10 +268,17 @@ mod tests {
         let vfs = Arc::new(SimVfs::from_image(Image::new()));
         let (dir, options) =
             (Path::new("/wal"), WalOptions { segment_bytes: 4096, ..WalOptions::default() });
+        let replayed = recover::replay(&*vfs, dir, &options).unwrap();
         let recover::Recovered { memory, segments, offset } =
-            recover::recover(&*vfs, dir, &options).unwrap();
+            recover::recover(&*vfs, dir, &options, replayed).unwrap();
         let written = memory.hard.clone();
-        Writer::new(Arc::new(Shared::new(vfs, dir, options, memory)), segments, offset, written)
+        Writer::new(
+            Arc::new(Shared::new(vfs, dir, options, memory)),
+            segments,
+            offset,
+            written,
+            None,
+        )
     }
 
     fn job(number: u64) -> Vec<Job> {

@@ -7,3 +7,4 @@ mod bounds;
 mod model;
 mod support;
 mod transcripts;
+mod versions;

@@ -23,6 +23,7 @@ use crate::consensus::Applier;
 use crate::identity::{self, Identity};
 use crate::metrics::Metrics;
 use crate::outcomes::Outcomes;
+use crate::repair::Files;
 use crate::watch::Hub;
 
 /// Writes a snapshot of the stopped member in `data_dir` to the file `to`.
@@ -36,12 +37,15 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
         return Err(BackupError::NoMember(data_dir.to_owned()));
     };
     let _locked = DataDir::open(data_dir)?;
+    let files = Files::new(data_dir, wal_dir);
+    files.check_complete().map_err(BackupError::io(&member))?;
+    let whole = files.check(WalOptions::default()).and_then(|checked| files.check_end(&checked));
+    whole.map_err(std::io::Error::other).map_err(BackupError::io(&member))?;
     let (home, state) = StateHome::open(&member.join("snap"))?;
     let checkpoint = home.checkpoint(&state, "export")?;
     drop(state);
     let copy = Arc::new(checkpoint.open()?);
-    let wal_dir = wal_dir.unwrap_or_else(|| member.join("wal"));
-    catch_up(&copy, home, &wal_dir, member_id)?;
+    catch_up(&copy, home, &files.wal, member_id)?;
     let part = super::client::part_of(to);
     let mut options = std::fs::File::options();
     let file = options.read(true).write(true).create(true).truncate(true).open(&part);

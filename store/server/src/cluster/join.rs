@@ -15,6 +15,7 @@ use kijabi_proto::etcdserverpb as pb;
 use super::remote::Remote;
 use crate::config::Config;
 use crate::identity::{self, Identity, IdentityError};
+use crate::repair::{Files, Record};
 
 /// How long one URL may take to answer a member that joins, etcd's.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,6 +55,10 @@ async fn join(config: &Config, remote: &Remote) -> Result<Identity, IdentityErro
     if learners > config.max_learners {
         return Err(wrong("membership: too many learner members in cluster".into()));
     }
+    // It has forgotten its votes and what it has acknowledged.
+    if existing.members.iter().any(|it| it.id == member_id && !it.client_ur_ls.is_empty()) {
+        Files::of(config).save_record(Record::Wiped)?;
+    }
     Ok(Identity { cluster_id: existing.cluster_id, member_id, joined: true })
 }
 
@@ -86,7 +91,8 @@ fn wrong(what: String) -> IdentityError {
     IdentityError::Config(what)
 }
 
-fn others(members: &BTreeMap<String, Vec<String>>, own: &str) -> Vec<String> {
+/// The peer URLs of all members but the one with the name `own`.
+pub(crate) fn others(members: &BTreeMap<String, Vec<String>>, own: &str) -> Vec<String> {
     let others = members.iter().filter(|(name, _)| *name != own);
     let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.clone()).collect();
     urls.sort();

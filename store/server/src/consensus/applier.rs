@@ -38,14 +38,9 @@ use crate::logging::lines;
 pub(crate) type SnapshotData = Arc<Checkpoint>;
 
 /// Raft's last applied log id, in the meta table, in the same batch as what was applied (APPLY-1).
-pub(super) const RAFT_APPLIED: &[u8] = b"raft_applied";
+pub(crate) const RAFT_APPLIED: &[u8] = b"raft_applied";
 /// Raft's last applied membership.
 pub(super) const RAFT_MEMBERSHIP: &[u8] = b"raft_membership";
-
-/// Whether anything of a log has ever come into the state.
-pub(crate) fn has_applied(state: &State) -> Result<bool, StateError> {
-    Ok(state.get(Table::Meta, RAFT_APPLIED)?.is_some())
-}
 
 /// The state machine as Raft drives it. Cloning shares.
 #[derive(Clone)]
@@ -58,12 +53,11 @@ struct Inner {
     home: StateHome,
     settings: Settings,
     hooks: ApplyHooks,
-    /// Held while an entry is applied or a checkpoint is taken, so that a checkpoint is the state
-    /// at one log id.
+    /// Held while the state is written or replaced.
     applying: tokio::sync::Mutex<()>,
     snapshot: Mutex<Option<(SnapshotMeta, SnapshotData)>>,
-    /// Entries below this index are in a state that was fetched, whatever Raft has applied itself.
-    fetched_below: AtomicU64,
+    /// Counts the checkpoints that have ended. Each that is under way holds a reference.
+    checkpoints: Arc<AtomicU64>,
     /// The last index of the newest snapshot that was taken.
     taken: watch::Sender<u64>,
 }
@@ -95,7 +89,7 @@ impl Applier {
             hooks,
             applying: tokio::sync::Mutex::new(()),
             snapshot: Mutex::new(None),
-            fetched_below: AtomicU64::new(0),
+            checkpoints: Arc::default(),
             taken: watch::Sender::new(0),
         }))
     }
@@ -174,58 +168,43 @@ impl Applier {
         Ok(Some((step.done, took)))
     }
 
-    /// A copy of the state as it is now, for another member.
-    pub(crate) async fn checkpoint(&self) -> Result<Checkpoint, StateError> {
-        // Most of it reaches the disk while entries are still being applied.
-        let state = self.state();
-        let flushed = kijabi_base::tasks::blocking(move || state.flush()).await;
-        flushed.map_err(|error| StateError(error.to_string()))??;
-        let _applying = self.0.applying.lock().await;
-        let (home, state) = (self.0.home.clone(), self.state());
-        let name = format!("copy-{}", kijabi_base::rng::positive_i64());
-        let taken = kijabi_base::tasks::blocking(move || home.checkpoint(&state, &name)).await;
-        taken.map_err(|error| StateError(error.to_string()))?
+    /// A durable copy of the state. Entries are applied meanwhile, since a slow disk takes many
+    /// seconds for it: the copy itself says at which entry it is (APPLY-1).
+    pub(crate) async fn checkpoint(&self) -> Result<(SnapshotMeta, SnapshotData), StateError> {
+        let (home, state, ended) =
+            (self.0.home.clone(), self.state(), Arc::clone(&self.0.checkpoints));
+        let taking = kijabi_base::tasks::blocking(move || {
+            let taken = home.checkpoint(&state, &kijabi_base::rng::positive_i64().to_string());
+            ended.fetch_add(1, Ordering::Relaxed);
+            let taken = taken?;
+            let meta = Self::meta(&taken.read()?).map_err(|error| StateError(error.to_string()))?;
+            Ok((meta, Arc::new(taken)))
+        });
+        taking.await.map_err(|error| StateError(error.to_string()))?
+    }
+
+    /// A number that stays the same while a checkpoint is under way and none ends.
+    pub(crate) fn checkpoint_under_way(&self) -> Option<u64> {
+        let ended = &self.0.checkpoints;
+        (Arc::strong_count(ended) > 1).then(|| ended.load(Ordering::Relaxed))
     }
 
     /// Takes a new copy in place of the one that is kept for other members, if there is one: that
     /// one holds on to files which nobody else needs any more.
     pub(crate) async fn renew_snapshot(&self) -> Result<(), StateError> {
-        if self.0.snapshot.lock().is_none() {
-            return Ok(());
-        }
-        let state = self.state();
-        let flushed = kijabi_base::tasks::blocking(move || state.flush()).await;
-        flushed.map_err(|error| StateError(error.to_string()))??;
-        let applying = self.0.applying.lock().await;
-        let (home, state) = (self.0.home.clone(), self.state());
-        let meta = Self::meta(&state).map_err(|error| StateError(error.to_string()))?;
-        let name = format!("copy-{}", kijabi_base::rng::positive_i64());
-        let taken = kijabi_base::tasks::blocking(move || home.checkpoint(&state, &name)).await;
-        drop(applying);
-        let taken = Arc::new(taken.map_err(|error| StateError(error.to_string()))??);
-        let mut kept = self.0.snapshot.lock();
-        // Raft may have taken a newer one meanwhile.
-        if kept.as_ref().is_some_and(|(known, _)| known.last_log_id <= meta.last_log_id) {
-            *kept = Some((meta, taken));
+        if self.0.snapshot.lock().is_some() {
+            let (meta, taken) = self.checkpoint().await?;
+            self.keep(meta, taken);
         }
         Ok(())
     }
 
-    /// Puts another member's state in place of this one's, which is wrong. It must not be older:
-    /// entries that it lacks would not be applied again.
-    pub(crate) async fn replace(&self, snapshot: SnapshotData) -> io::Result<()> {
-        let _applying = self.0.applying.lock().await;
-        let (state, machine) = self.opened(&snapshot).await?;
-        if machine.applied_index() < self.0.machine.read().applied_index() {
-            return Err(io::Error::other("the other member's state is older than this one's"));
+    /// Keeps a snapshot for other members, unless a newer one has come meanwhile.
+    fn keep(&self, meta: SnapshotMeta, snapshot: SnapshotData) {
+        let mut kept = self.0.snapshot.lock();
+        if kept.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
+            *kept = Some((meta, snapshot));
         }
-        let meta = Self::meta(&state)?;
-        let below = machine.applied_index() + 1;
-        self.put_in_place(state, machine, &meta)?;
-        self.0.fetched_below.store(below, Ordering::Release);
-        // A copy of what was wrong must not go to anybody.
-        *self.0.snapshot.lock() = None;
-        Ok(())
     }
 
     /// Opens a state that came from elsewhere, next to the current one.
@@ -243,23 +222,30 @@ impl Applier {
         opened.await?.map_err(io::Error::other)
     }
 
-    fn put_in_place(
+    async fn put_in_place(
         &self,
         state: Arc<State>,
         machine: Machine,
         meta: &SnapshotMeta,
     ) -> io::Result<()> {
         let inner = &*self.0;
+        let (home, staged) = (inner.home.clone(), Arc::clone(&state));
+        kijabi_base::tasks::blocking(move || home.adopt(&staged))
+            .await?
+            .map_err(io::Error::other)?;
+        let old = self.state();
+        StateHome::retire(&old);
         {
             let mut current = inner.machine.write();
-            inner.home.adopt(&state).map_err(io::Error::other)?;
             *current = machine;
             *inner.state.write() = state;
         }
+        // Closing it waits for the disk.
+        let closing = kijabi_base::tasks::blocking(move || drop(old));
         inner.hooks.auth_read(inner.machine.read().auth().enabled());
         let at = meta.last_log_id.map_or((0, 0), |id| (to_disk_id(&id).term, id.index));
         inner.hooks.replaced(at, inner.machine.read().revision());
-        Ok(())
+        Ok(closing.await?)
     }
 
     /// Applies an entry: what takes long beside Raft, which would otherwise answer nobody meanwhile.
@@ -364,11 +350,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
                 crew::later().await;
             }
             let _applying = self.0.applying.lock().await;
-            // The state may have been fetched from another member, and hold the entry already.
-            let passed_over = entry.log_id.index < self.0.fetched_below.load(Ordering::Acquire);
-            if !passed_over {
-                self.apply_entry(entry).await?;
-            }
+            self.apply_entry(entry).await?;
             if let Some(responder) = responder {
                 responder.send(Answer);
             }
@@ -395,7 +377,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
             let what = "the snapshot's state is not at the log id it is said to be at";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
-        self.put_in_place(state, machine, meta)?;
+        self.put_in_place(state, machine, meta).await?;
         lines::snapshot_applies(current, incoming, true);
         *self.0.snapshot.lock() = Some((meta.clone(), snapshot));
         Ok(())
@@ -418,37 +400,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
     async fn build_snapshot(
         &mut self,
     ) -> io::Result<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>> {
-        let this = self.clone();
-        lines::snapshot_begins(this.0.machine.read().applied_index());
-        // Most of it while entries are still being applied; the rest under the lock.
-        let state = self.state();
-        kijabi_base::tasks::blocking(move || state.flush()).await?.map_err(io::Error::other)?;
-        let applying = this.0.applying.lock().await;
-        let state = this.state();
-        let meta = Self::meta(&state)?;
-        let name = meta
-            .last_log_id
-            .map_or_else(|| "0".into(), |id| format!("{}-{}", to_disk_id(&id).term, id.index));
-        let home = this.0.home.clone();
-        // A checkpoint of the same moment is the same checkpoint.
-        let known = this
-            .0
-            .snapshot
-            .lock()
-            .clone()
-            .filter(|(known, _)| known.last_log_id == meta.last_log_id);
-        let checkpoint = match known {
-            Some((_, checkpoint)) => checkpoint,
-            None => {
-                let taken = kijabi_base::tasks::blocking(move || home.checkpoint(&state, &name));
-                Arc::new(taken.await?.map_err(io::Error::other)?)
-            }
-        };
-        drop(applying);
+        lines::snapshot_begins(self.read(Machine::applied_index));
+        let (meta, checkpoint) = self.checkpoint().await.map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         lines::snapshot_saved(index);
-        *this.0.snapshot.lock() = Some((meta.clone(), Arc::clone(&checkpoint)));
-        this.0.taken.send_replace(index);
+        self.keep(meta.clone(), Arc::clone(&checkpoint));
+        self.0.taken.send_replace(index);
         Ok(Snapshot { meta, snapshot: checkpoint })
     }
 }

@@ -13,6 +13,7 @@ use futures::Stream;
 use kijabi_base::tasks;
 use kijabi_disk::wal::{Wal, WalError, Writes};
 use openraft::OptionalSend;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -74,6 +75,38 @@ impl LogStore {
     /// The last vote that was saved.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
         self.wal.vote().map(|vote| decode(&vote)).transpose()
+    }
+
+    /// Returns once all that was handed over is durable.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
+        let (done, durable) = oneshot::channel();
+        let callback = Box::new(move |result| _ = done.send(result));
+        if self.wal.append(Vec::new(), callback).map_err(to_io)? == Writes::CallerSoon {
+            self.wal.write();
+        }
+        durable.await.map_err(|_| to_io(WalError::Closed))?.map_err(to_io)
+    }
+
+    /// An error if the current leader has another entry in the place of one that is committed here.
+    /// Raft does not look: that takes members which have lost data without noticing.
+    pub(crate) fn check_leader(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), String> {
+        let Some(committed) = self.wal.committed() else { return Ok(()) };
+        let ids = request.prev_log_id.iter().chain(request.entries.iter().map(|it| &it.log_id));
+        let mut settled = ids.take_while(|id| id.index <= committed.index);
+        let Some(other) = settled.find(|id| id.leader_id.term > committed.term) else {
+            return Ok(());
+        };
+        if self.vote().is_ok_and(|own| own > Some(request.vote)) {
+            return Ok(());
+        }
+        Err(format!(
+            "the leader lacks entries {} to {}, which were committed: this member may have their \
+             last copy. Save it with `kijabi export`, then replace the member",
+            other.index, committed.index
+        ))
     }
 
     /// Raft's task does not wait for the disk: entries that are not in memory are read beside.

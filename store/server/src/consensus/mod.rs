@@ -11,7 +11,6 @@ mod log_store;
 mod network;
 mod pipeline;
 pub(crate) mod purge;
-pub(crate) mod reach;
 mod replay;
 mod rollback;
 mod roster;
@@ -29,7 +28,7 @@ use std::sync::Arc;
 use openraft::SnapshotPolicy;
 use openraft::errors::{InitializeError, RaftError};
 
-pub(crate) use applier::{Applier, Stored, has_applied, has_compaction};
+pub(crate) use applier::{Applier, RAFT_APPLIED, Stored, has_compaction};
 pub(crate) use awaited::Awaited;
 pub(crate) use log_store::LogStore;
 pub(crate) use network::Network;
@@ -72,6 +71,9 @@ pub(crate) async fn start(
     let stored = applier.stored(member_id).map_err(|error| failed(error.to_string()))?;
     let is_new = stored.applied.is_none() && log.last_index().is_none();
     let alone = if is_new { first_members.len() == 1 } else { stored.is_only_voter };
+    // A member that is being repaired passes through old memberships, in which it may be alone.
+    let is_whole = network.rollbacks.is_whole(&log);
+    let stored = Stored { is_only_voter: stored.is_only_voter && is_whole, ..stored };
     check_log(&log, &stored).map_err(|error| {
         let directory = config.wal_dir.as_ref().unwrap_or(&config.data_dir).display();
         failed(format!("{error}: a .wal file below {directory} is missing or cut short"))
@@ -83,6 +85,9 @@ pub(crate) async fn start(
     let starting = openraft::Raft::new(member_id, settings, network, log, applier);
     let raft = runtime::starting_in(crew, starting).await.map_err(|e| failed(e.to_string()))?;
     rollbacks.watch(&raft);
+    if !is_whole {
+        return Ok(raft);
+    }
     // One that was added to a cluster that existed gets what it needs from the leader.
     if !first_members.is_empty() {
         match raft.initialize(first_members).await {

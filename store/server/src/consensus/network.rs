@@ -29,6 +29,7 @@ use super::pipeline::{ANSWER_TIMEOUT, Requests, Rhythm, Sent, Window};
 use super::purge::Transfers;
 use super::rollback::Rollbacks;
 use super::types::{Peer, TypeConfig, Vote, encode};
+use crate::condition::{Condition, Stall};
 use crate::metrics::Metrics;
 use crate::peer::client::{call, never_sent};
 use crate::peer::wire::{self, Malformed};
@@ -54,6 +55,7 @@ pub(crate) struct Network {
     pub(crate) awaited: Awaited,
     pub(crate) rollbacks: Rollbacks,
     pub(crate) transfers: Transfers,
+    pub(crate) condition: Condition,
 }
 
 /// What a connection is for.
@@ -100,7 +102,13 @@ impl Network {
             awaited: Awaited::default(),
             rollbacks: Rollbacks::default(),
             transfers: Transfers::default(),
+            condition: Condition::default(),
         }
+    }
+
+    /// Whether this member may campaign.
+    pub(crate) fn may_lead(&self) -> bool {
+        self.rollbacks.is_whole(&self.log) && self.condition.stall() != Some(Stall::Log)
     }
 
     fn connection(&self, target: u64, node: &Peer, purpose: Purpose) -> Connection {
@@ -317,7 +325,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let meta = encode(&snapshot.meta)
             .map_err(|error| self.failed(&Status::internal(error.to_string())))?;
         let head = pb::SnapshotHead { vote: Some(wire::from_vote(&vote)), meta };
-        let parts = snapshot::parts(head, snapshot.snapshot);
+        let parts = snapshot::parts(head, snapshot.snapshot, self.network.condition.clone());
         let parts = tokio_stream::wrappers::ReceiverStream::new(parts);
         let started = kijabi_base::clock::now();
         let _under_way = self.network.metrics.peers.sending_snapshot(self.target);

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::types::{LogId, TypeConfig};
-use super::{Raft, Roster};
+use super::{LogStore, Raft, Roster};
 
 /// What is known of rolled-back logs, this member's and others'. Cloning shares.
 #[derive(Clone, Default)]
@@ -68,7 +68,7 @@ impl Rollbacks {
             tracing::warn!(
                 member_id,
                 acknowledged = matched,
-                "a member has lost log entries that it had acknowledged (was its disk rolled back?); \
+                "a member has lost log entries that it had acknowledged (was it repaired, or its disk rolled back?); \
                  it is caught up once the other voters have confirmed this leader"
             );
             Noticed { at, when: clock::now(), is_confirmed: false }
@@ -96,6 +96,16 @@ impl Rollbacks {
                  members, or replace this one"
             );
         }
+    }
+
+    /// This member's log was set aside for a repair, and may have had entries up to `last`.
+    pub(crate) fn set_aside(&self, last: LogId) {
+        *self.0.lost.lock() = Some(last);
+    }
+
+    /// Whether this member's log has all again that it is known to have lost.
+    pub(crate) fn is_whole(&self, log: &LogStore) -> bool {
+        self.admit_candidate(log.last()).is_ok()
     }
 
     /// Whether this member may help elect a candidate whose log ends with `last`: Raft's election

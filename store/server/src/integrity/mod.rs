@@ -1,12 +1,12 @@
 //! Whether this member's data is what the others have: compared again and again while it runs.
 //!
 //! Owns: the comparison, and what follows from it: a member whose data most others do not have stops
-//! serving, fetches the state of one that is right, and serves again. Must not know: how a digest is
+//! serving and is repaired like one with damaged files (`repair/`). Must not know: how a digest is
 //! made. A newcomer's trap: digests are compared at one log index that all have applied, so a
 //! member that is behind is never taken for one that differs.
 // Differs from etcd: it compares hashes of the key space now and then, and only raises the alarm.
 
-mod refetch;
+pub(crate) mod scrub;
 mod verdict;
 
 use std::sync::Arc;
@@ -18,14 +18,12 @@ use kijabi_base::tasks::Shutdown;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use parking_lot::Mutex;
 
 use crate::config::Config;
-use crate::consensus::Applier;
 use crate::logging::lines;
 use crate::peer::Route;
 use crate::store::Store;
-use verdict::{Verdict, judge};
+use verdict::{Verdict, judge, judge_learner};
 
 /// Between two comparisons, unless the settings ask for more of them.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -39,9 +37,8 @@ pub(crate) struct Integrity(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     corrupt: AtomicBool,
-    member: Shutdown,
     /// Ends what is being served when the data is found to be wrong.
-    serving: Mutex<Shutdown>,
+    serving: Shutdown,
 }
 
 // === impl Integrity ===
@@ -49,8 +46,8 @@ struct Inner {
 impl Integrity {
     /// Of a member that stops with `member`.
     pub(crate) fn new(member: &Shutdown) -> Self {
-        let serving = Mutex::new(member.child());
-        Self(Arc::new(Inner { corrupt: AtomicBool::new(false), member: member.clone(), serving }))
+        let serving = member.child();
+        Self(Arc::new(Inner { corrupt: AtomicBool::new(false), serving }))
     }
 
     /// Whether the data is known to be wrong.
@@ -60,27 +57,19 @@ impl Integrity {
 
     /// Triggered when the member stops, or stops serving because its data is wrong.
     pub(crate) fn serving(&self) -> Shutdown {
-        self.0.serving.lock().clone()
+        self.0.serving.clone()
     }
 
     /// The data is wrong: nothing is served any more.
     fn lost(&self) {
-        if !self.0.corrupt.swap(true, Ordering::AcqRel) {
-            let next = self.0.member.child();
-            std::mem::replace(&mut *self.0.serving.lock(), next).trigger();
-        }
-    }
-
-    /// The data is right again.
-    fn restored(&self) {
-        self.0.corrupt.store(false, Ordering::Release);
+        self.0.corrupt.store(true, Ordering::Release);
+        self.0.serving.trigger();
     }
 }
 
 /// What the comparison works with.
 pub(crate) struct Comparison {
     pub(crate) store: Store,
-    pub(crate) applier: Applier,
     pub(crate) route: Route,
 }
 
@@ -112,23 +101,27 @@ impl Comparison {
         // First how far the others are, then their digests at an index that all have applied.
         let mut index = self.store.machine().read().applied_index();
         for (_, answer) in self.ask(&others, 0).await {
-            index = index.min(answer.applied);
+            // One that lags by more than digests are kept must not end the comparison for all.
+            if self.store.machine().read().digest_at(answer.applied).is_some() {
+                index = index.min(answer.applied);
+            }
         }
         let own = self.store.machine().read().digest_at(index)?;
         let answers = self.ask(&others, index).await;
         let known = answers.iter().filter_map(|(id, answer)| Some((*id, answer.digest?)));
         let known: Vec<_> = known.collect();
+        let judge = if others.len() < voters { judge } else { judge_learner };
         Some((judge(own, &known, voters), known.len()))
     }
 
-    /// How many voters there are, and the ids of the other ones; none if this is no voter.
+    /// How many voters there are, and the ids of the other ones.
     fn voters(&self) -> (usize, Vec<u64>) {
         let metrics = self.route.raft().metrics();
         let seen = metrics.borrow_watched();
         let voters: Vec<u64> = seen.membership_config.voter_ids().collect();
         let own = self.store.member_id();
         let others = voters.iter().copied().filter(|id| *id != own).collect();
-        if voters.contains(&own) { (voters.len(), others) } else { (voters.len(), Vec::new()) }
+        (voters.len(), others)
     }
 
     async fn ask(
@@ -145,14 +138,8 @@ impl Comparison {
     }
 
     async fn follow(&self, verdict: Verdict) {
-        let integrity = self.store.integrity();
         match verdict {
-            Verdict::Agree => {
-                if integrity.is_corrupt() {
-                    tracing::warn!("this member's data is the same as the others' again");
-                    integrity.restored();
-                }
-            }
+            Verdict::Agree => {}
             // Each looks after itself.
             Verdict::OthersDiffer(ids) => {
                 tracing::error!(
@@ -164,9 +151,12 @@ impl Comparison {
                 tracing::error!("members' data differs, and too few answer to find a majority");
             }
             Verdict::Odd(right) => {
-                tracing::error!("this member's data differs from the majority's; it stops serving");
-                integrity.lost();
-                self.recover(&right).await;
+                tracing::error!(
+                    ?right,
+                    "this member's data differs from the majority's; it stops serving"
+                );
+                self.store.integrity().lost();
+                self.store.condition().report_damage("its digest differs from the majority's");
             }
             Verdict::NoMajority => {
                 tracing::error!(
@@ -174,24 +164,6 @@ impl Comparison {
                 );
                 self.raise().await;
             }
-        }
-    }
-
-    /// Takes the state of a member that is right in place of this one's.
-    async fn recover(&self, right: &[u64]) {
-        let Some(source) = right.iter().find_map(|id| Some((*id, self.route.to(*id)?))) else {
-            return;
-        };
-        if self.store.is_leader() {
-            // What it decides on is wrong, too. It will know of the new leader when it looks again.
-            if let Err(error) = self.route.raft().trigger().transfer_leader(source.0).await {
-                tracing::warn!(%error, "leadership transfer failed");
-            }
-            return;
-        }
-        match refetch::fetch(&source.1, &self.applier).await {
-            Ok(()) => tracing::warn!("replaced this member's state with another member's"),
-            Err(error) => tracing::error!(%error, "the state could not be fetched; trying again"),
         }
     }
 

@@ -39,9 +39,23 @@ pub(super) fn judge(own: u64, others: &[(u64, u64)], voters: usize) -> Verdict {
     if others.len() + 1 < voters { Verdict::Unclear } else { Verdict::NoMajority }
 }
 
+/// The same for a learner, whose own digest does not count. The voters judge themselves.
+pub(super) fn judge_learner(own: u64, others: &[(u64, u64)], voters: usize) -> Verdict {
+    let having = |wanted| others.iter().filter(move |it| it.1 == wanted).map(|it| it.0);
+    let majority = others.iter().find(|it| it.1 != own && having(it.1).count() > voters / 2);
+    majority.map_or(Verdict::Agree, |it| Verdict::Odd(having(it.1).collect()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_learner_is_wrong_only_against_a_majority_of_voters() {
+        assert_eq!(judge_learner(7, &[(1, 8)], 1), Verdict::Odd(vec![1]));
+        assert_eq!(judge_learner(7, &[(1, 7)], 1), Verdict::Agree);
+        assert_eq!(judge_learner(7, &[(1, 8), (2, 7)], 3), Verdict::Agree);
+    }
 
     #[test]
     fn the_majority_of_all_voters_is_right_not_of_those_who_answered() {

@@ -4,8 +4,6 @@
 //! member starts. A newcomer's trap: what is printed is one line, so each cause says all by itself.
 
 use kijabi_disk::lock::DataDirError;
-use kijabi_disk::wal::WalError;
-use kijabi_machine::state::StateError;
 
 use super::folder::FolderError;
 use crate::access::BadTokenOptions;
@@ -16,6 +14,7 @@ use crate::error::Error;
 use crate::fatal::MemberError;
 use crate::identity::IdentityError;
 use crate::ports::PortError;
+use crate::repair::FilesError;
 
 /// Why a member did not start: one clear line, exit code 1.
 #[derive(Debug, thiserror::Error)]
@@ -35,8 +34,7 @@ impl StartError {
             self.0,
             Cause::Folder(_)
                 | Cause::Identity(IdentityError::Io(_))
-                | Cause::Wal(_)
-                | Cause::State(_)
+                | Cause::Files(_)
                 | Cause::Consensus(_)
                 | Cause::Io(_)
         )
@@ -68,9 +66,7 @@ pub(super) enum Cause {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    Wal(#[from] WalError),
-    #[error(transparent)]
-    State(#[from] StateError),
+    Files(#[from] FilesError),
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
     #[error(transparent)]

@@ -8,28 +8,26 @@ use std::sync::Arc;
 use kijabi_base::panics::Panic;
 use kijabi_base::supervisor;
 use kijabi_base::tasks::{self, Shutdown};
-use kijabi_disk::reach::Reach;
 use kijabi_disk::wal::Wal;
 use tokio::sync::watch;
 
-use super::Parts;
 use super::opened::Opened;
-use crate::backup::PLACE;
+use super::running::Parts;
 use crate::barrier::{self, Barrier};
 use crate::cluster::{self, Cluster};
 use crate::consensus::{self, Applier, Follow, LogStore};
 use crate::demise::Demise;
 use crate::drivers::{self, DatabaseSize};
 use crate::fatal::Fatal;
-use crate::integrity::Comparison;
+use crate::integrity::{Comparison, scrub};
 use crate::leases;
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::peer::{Contact, PeerPort, PeerPortParts, Route, Streams};
 use crate::propose::{self, Carrier};
 use crate::store::{Standing, Store, StoreParts};
-use crate::transfer;
 use crate::watch::Hub;
+use crate::{transfer, watchdog};
 
 /// What the services need.
 pub(super) struct Core {
@@ -60,7 +58,7 @@ impl Core {
     fn start(opened: Opened, shutdown: &Shutdown, fatal: &Fatal) -> (Parts, Self) {
         let (halt, peer_stop, contact) = (Shutdown::new(), Shutdown::new(), Contact::default());
         let (store, size) = run_store(&opened, &contact, shutdown, &halt, fatal);
-        run_failover(&opened, &store, &halt);
+        run_monitors(&opened, &store, &halt, fatal);
         let Opened {
             identity,
             data,
@@ -77,17 +75,17 @@ impl Core {
             changes,
             ..
         } = opened;
-        let comparison = Comparison {
-            store: store.clone(),
-            applier: applier.clone(),
-            route: store.route().clone(),
-        };
+        let comparison = Comparison { store: store.clone(), route: store.route().clone() };
         tasks::spawn_until("integrity", halt.clone(), comparison.run());
         let cluster = Cluster::new(store.clone(), raft.clone(), remote, peers, is_new);
         cluster::run(&cluster, changes, &halt, fatal);
         let streams = Streams::default();
-        let demise =
-            Demise::new(store.route().clone(), streams.clone(), store.config().election_timeout);
+        let demise = Demise::new(
+            store.route().clone(),
+            network.clone(),
+            streams.clone(),
+            store.config().election_timeout,
+        );
         tasks::spawn_until("demise", halt.clone(), demise.clone().watch());
         let peers = PeerPort::new(PeerPortParts {
             identity,
@@ -100,6 +98,7 @@ impl Core {
             contact,
             streams,
             demise,
+            fatal: fatal.clone(),
             stop: peer_stop.clone(),
             metrics: Arc::clone(&metrics),
         });
@@ -150,6 +149,7 @@ fn run_store(
         metrics: Arc::clone(metrics),
         access: hooks.access(),
         shutdown: shutdown.clone(),
+        condition: opened.network.condition.clone(),
     });
     // They run with Raft: there is one of them for each write or read, and nothing beside.
     let crew = opened.crew.spawner();
@@ -188,22 +188,24 @@ fn run_store(
     let (transfers, keep) = (opened.network.transfers.clone(), config.snapshot_catch_up_entries);
     let purging = consensus::purge::run(raft.clone(), transfers, applier.watch_snapshots(), keep);
     tasks::spawn_until("purge", halt.clone(), purging);
-    let reach = Reach::in_directory(&opened.data.path().join(PLACE));
-    tasks::spawn_until("log-reach", halt.clone(), consensus::reach::keep(raft.clone(), reach));
     let forgetting = drivers::forget_unused(Arc::clone(hub), opened.wal.clone(), applier.clone());
     tasks::spawn_until("memory", halt.clone(), forgetting);
     drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());
     (store, size)
 }
 
-/// Starts what replaces a leader: the election timer, and the leader's own watchdog.
-fn run_failover(opened: &Opened, store: &Store, halt: &Shutdown) {
-    let Opened { config, raft, network, .. } = opened;
+/// Starts what notices a failure of the leader, of the quorum or of the disk.
+fn run_monitors(opened: &Opened, store: &Store, halt: &Shutdown, fatal: &Fatal) {
+    let Opened { config, raft, network, wal, applier, .. } = opened;
     let (shared, precedence) = (network.clone(), network.precedence.clone());
-    let is_fit = move || shared.rollbacks.admit_candidate(shared.log.last()).is_ok();
+    let is_fit = move || shared.may_lead();
     let timer = consensus::election::run(raft.clone(), precedence, config.pre_vote, is_fit);
     tasks::spawn_until("election-timer", halt.clone(), timer);
     tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.clone()));
+    let watching = watchdog::run(store.clone(), wal.clone(), applier.clone(), fatal.clone());
+    tasks::spawn_until("watchdog", halt.clone(), watching);
+    let scrubbing = scrub::run(store.clone(), wal.clone(), applier.clone());
+    tasks::spawn_until("scrub", halt.clone(), scrubbing);
 }
 
 /// The ways of writes and reads to the leader, wherever it is.

@@ -7,13 +7,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kijabi_disk::lock::DataDir;
 use kijabi_disk::{etcd_wal, wal};
 
 use super::cause::Cause;
 use crate::backup::takeover::{self, KEPT};
 use crate::backup::{PLACE, STAGING};
 use crate::config::Config;
-use crate::identity;
+use crate::identity::{self, IdentityError};
+use crate::repair::{ASIDE, Contacts, Files};
 
 /// A folder that no member starts on; the text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -109,7 +111,7 @@ fn foreign(dir: &Path, names: &[String]) -> Option<String> {
 /// Makes the folder one that a member can start on. The caller has locked it.
 pub(super) fn prepare(config: &Config) -> Result<(), Cause> {
     for name in names(&config.data_dir) {
-        if !KNOWN.contains(&name.as_str()) && !name.starts_with(KEPT) {
+        if !KNOWN.contains(&name.as_str()) && !name.starts_with(KEPT) && !name.starts_with(ASIDE) {
             let data_dir = config.data_dir.display();
             tracing::warn!(filename = name, %data_dir, "found invalid file under data directory");
         }
@@ -125,10 +127,25 @@ pub(super) fn prepare(config: &Config) -> Result<(), Cause> {
     }
 }
 
+/// Writes a damaged or missing identity again from its copy, for a member of several.
+pub(super) fn restore_identity(config: &Config) -> Result<(), Cause> {
+    let files = Files::of(config);
+    let is_lost = match identity::load(&files.member) {
+        Err(IdentityError::Io(error)) => error.kind() == io::ErrorKind::InvalidData,
+        loaded => matches!(loaded, Ok(None)),
+    };
+    if is_lost && let Some(contacts) = Contacts::load(&files).filter(|it| !it.urls.is_empty()) {
+        let _locked = DataDir::open(&files.data)?;
+        identity::save(&files.member, contacts.identity)?;
+        tracing::warn!("member/identity was damaged or missing; restored it from member/peers");
+    }
+    Ok(())
+}
+
 /// Refuses a state whose member nobody knows.
-pub(super) fn check_known(dir: &Path, has_state: bool) -> Result<(), FolderError> {
-    let identity = dir.join(PLACE).join("identity");
-    if !has_state || identity.exists() {
+pub(super) fn check_known(files: &Files) -> Result<(), Cause> {
+    let (dir, identity) = (&files.data, files.member.join("identity"));
+    if identity.exists() || (!Contacts::exist(files) && files.applied()?.1.is_none()) {
         return Ok(());
     }
     let what = format!(
@@ -136,7 +153,7 @@ pub(super) fn check_known(dir: &Path, has_state: bool) -> Result<(), FolderError
         identity.display(),
         dir.join(PLACE).display()
     );
-    Err(FolderError { dir: dir.to_owned(), what })
+    Err(FolderError { dir: dir.clone(), what }.into())
 }
 
 /// The names in a folder. Whoever opens it tells why it cannot be read.

@@ -4,39 +4,39 @@
 //! Raft speaks to the other members from here on, before anybody can speak to this one.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 
 use kijabi_base::clock::{self, Instant};
 use kijabi_disk::lock::{DataDir, check_private};
-use kijabi_disk::reach::Reach;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
-use kijabi_disk::vfs::RealVfs;
-use kijabi_disk::wal::{Wal, WalError, WalOptions};
+use kijabi_disk::vfs::{RealVfs, Vfs as _};
+use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
+use openraft::storage::RaftLogStorage as _;
 use parking_lot::RwLock;
 
 use super::cause::Cause;
 use super::folder;
 use crate::access::Access;
 use crate::apply_hooks::ApplyHooks;
-use crate::backup::PLACE;
 use crate::cluster::remote::Remote;
 use crate::cluster::{force, join};
 use crate::config::{Config, ETCD_VERSION};
+use crate::consensus::types::Vote;
 use crate::consensus::{self, Applier, LogStore, Network, Raft, RaftParts};
 use crate::crew::RunningCrew;
 use crate::identity::{self, Identity};
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::outcomes::Outcomes;
-use crate::peer::connect::{self, Patience};
+use crate::peer::connect::{self, Dial, Patience};
 use crate::peer::{Activity, Peers};
 use crate::ports::{PortError, hosts};
+use crate::repair::{Checked, Files, FilesError, Floor};
 use crate::serve::{self, ClientTls};
 use crate::watch::Hub;
+use crate::watchdog::collect_damage;
 
 /// What is on disk, opened, and Raft running on it.
 pub(super) struct Opened {
@@ -61,30 +61,32 @@ pub(super) struct Opened {
     pub(super) started: Instant,
     /// The cluster begins with this start.
     pub(super) is_new: bool,
+    /// It has set its data aside, and has yet to catch up.
+    pub(super) is_repairing: bool,
 }
 
 /// Opens what is in the data folder and starts Raft on it.
 pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, Cause> {
-    let dir = data.path().join(PLACE);
+    let files = Files::of(&config);
     let local = connect::local_address(&config);
-    lines::starting(&config, dir.exists(), local);
-    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
-    check_private(&wal_dir)?;
+    lines::starting(&config, files.member.exists(), local);
+    check_private(&files.wal)?;
     folder::prepare(&config)?;
-    let (home, state) = StateHome::open(&dir.join("snap"))?;
-    folder::check_known(data.path(), consensus::has_applied(&state)?)?;
-    let dial = connect::dial(peer_tls(&config)?, local, config.election_timeout);
-    let patience = Patience::of(&config);
+    folder::check_known(&files)?;
+    RealVfs.create_dir(&files.member)?;
+    let (dial, patience) = (dial(&config, local)?, Patience::of(&config));
     let remote = Remote::new(0, Arc::clone(&dial), patience);
-    let identity = join::establish(&dir, &config, &remote).await?;
+    let identity = join::establish(&files.member, &config, &remote).await?;
     let members = if identity.joined { BTreeMap::new() } else { identity::first_members(&config) };
     let metrics =
         Arc::new(Metrics::of(identity.member_id, ETCD_VERSION, &config, &serve::offered::rpcs()));
     let activity = Activity::new(Arc::clone(&metrics));
     let crew = RunningCrew::start("raft");
     let peers = Peers::new(identity, Arc::clone(&dial), patience, activity, crew.spawner().clone());
-    let (state, settings, started) = (Arc::new(state), Settings::default(), clock::now());
-    let (wal, machine) = read(&wal_dir, config.wal_file_bytes, &metrics, &state, settings)?;
+    let (floor, checked) = check(&config, &files, &metrics)?;
+    let (settings, started) = (Settings::default(), clock::now());
+    let (home, state, machine) = open_state(&files, settings)?;
+    let wal = files.open_log(checked)?;
     if machine.is_member_removed(identity.member_id) {
         return Err(Cause::Removed);
     }
@@ -99,17 +101,24 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let hooks = hooks.of_member(identity, access);
     let applier = Applier::new(Arc::clone(&machine), state, home, settings, hooks.clone());
     let log = LogStore::new(wal.clone());
-    let is_new = !identity.joined && applied == 0 && log.last_index().is_none();
-    check_or_force(&config, (&wal, &wal_dir), &applier, identity).await?;
+    let is_new = !identity.joined && floor.is_none() && applied == 0 && log.last_index().is_none();
+    if config.force_new_cluster {
+        force::begin_anew(&wal, &applier, &config, identity.member_id).await?;
+    }
     let network =
         Network::new(peers.clone(), Arc::clone(&metrics), log.clone(), config.election_timeout);
-    let parts = RaftParts {
-        member_id: identity.member_id,
-        network: network.clone(),
-        log,
-        applier: applier.clone(),
-    };
-    let raft = consensus::start(crew.spawner(), &config, parts, members).await?;
+    if let Some(floor) = floor {
+        respect(floor, &network).await?;
+    }
+    let member_id = identity.member_id;
+    let parts = RaftParts { member_id, network: network.clone(), log, applier: applier.clone() };
+    let raft =
+        consensus::start(crew.spawner(), &config, parts, members).await.map_err(|error| {
+            // It applies the log, and so reads what no check has read.
+            collect_damage(&network.condition, &wal, &applier);
+            let damaged = |why: &str| FilesError::Damaged(why.to_owned()).into();
+            network.condition.damage().map_or(Cause::from(error), damaged)
+        })?;
     Ok(Opened {
         changes: consensus::changes(&raft, crew.spawner()),
         config,
@@ -128,22 +137,54 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         network,
         started,
         is_new,
+        is_repairing: floor.is_some(),
     })
 }
 
-/// Refuses a log that has lost its end, unless the member is to go on alone with what it has.
-async fn check_or_force(
+/// Goes on with a repair if one is under way, and looks at the files before any is changed.
+fn check(
     config: &Config,
-    (wal, wal_dir): (&Wal, &Path),
-    applier: &Applier,
-    identity: Identity,
-) -> std::io::Result<()> {
-    let reach = Reach::in_directory(&config.data_dir.join(PLACE));
+    files: &Files,
+    metrics: &Arc<Metrics>,
+) -> Result<(Option<Floor>, Checked), FilesError> {
     if config.force_new_cluster {
-        reach.forget()?;
-        return force::begin_anew(wal, applier, config, identity.member_id).await;
+        files.check_complete()?;
     }
-    consensus::reach::check(&reach, (&LogStore::new(wal.clone()), wal_dir), applier)
+    let floor = files.resume_repair()?;
+    metrics.condition.repairing.set(floor.is_some().into());
+    metrics.condition.damaged_copies.set(files.copies()?.len() as i64);
+    let (metrics, segment_bytes) = (Arc::clone(metrics), config.wal_file_bytes);
+    let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
+    let checked = files.check(WalOptions { segment_bytes, on_sync, ..WalOptions::default() })?;
+    if !config.force_new_cluster {
+        files.check_end(&checked)?;
+    }
+    Ok((floor, checked))
+}
+
+fn open_state(
+    files: &Files,
+    settings: Settings,
+) -> Result<(StateHome, Arc<State>, Machine), FilesError> {
+    let (home, state) = StateHome::open(&files.state())?;
+    let state = Arc::new(state);
+    let machine = Machine::open(Arc::clone(&state) as _, settings)?;
+    Ok((home, state, machine))
+}
+
+/// Makes a member that is being repaired keep what it may have promised before.
+async fn respect(floor: Floor, network: &Network) -> std::io::Result<()> {
+    const NOBODY: u64 = 0;
+    network.rollbacks.set_aside(floor.last());
+    if network.log.vote()?.is_none_or(|vote| vote.leader_id.term < floor.term) {
+        network.log.clone().save_vote(&Vote::new(floor.term, NOBODY)).await?;
+    }
+    Ok(())
+}
+
+/// How other members are reached, from the address `local`.
+pub(super) fn dial(config: &Config, local: Option<std::net::IpAddr>) -> Result<Dial, Cause> {
+    Ok(connect::dial(peer_tls(config)?, local, config.election_timeout))
 }
 
 /// TLS of connections to other members, if there are certificates for it.
@@ -154,31 +195,4 @@ fn peer_tls(config: &Config) -> Result<Option<Arc<ClientTls>>, Cause> {
     let hosts = hosts(&config.listen_peer_urls.iter().collect::<Vec<_>>());
     let tls = ClientTls::new(&config.peer_tls, &config.tls, &config.data_dir, &hosts);
     Ok(Some(Arc::new(tls.map_err(PortError::Tls)?)))
-}
-
-/// Opens the log and the machine, both at once: each reads all it has.
-fn read(
-    wal_dir: &Path,
-    segment_bytes: u64,
-    metrics: &Arc<Metrics>,
-    state: &Arc<State>,
-    settings: Settings,
-) -> Result<(Wal, Machine), Cause> {
-    thread::scope(|scope| {
-        let open = || open_wal(wal_dir, segment_bytes, metrics);
-        let log = thread::Builder::new().name("read-log".into()).spawn_scoped(scope, open)?;
-        let machine = Machine::open(Arc::clone(state) as _, settings);
-        let wal = log.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        Ok((wal?, machine?))
-    })
-}
-
-fn open_wal(dir: &Path, segment_bytes: u64, metrics: &Arc<Metrics>) -> Result<Wal, WalError> {
-    let metrics = Arc::clone(metrics);
-    let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
-    Wal::open(
-        Arc::new(RealVfs),
-        dir,
-        WalOptions { segment_bytes, on_sync, ..WalOptions::default() },
-    )
 }

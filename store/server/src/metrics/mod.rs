@@ -3,6 +3,7 @@
 //! Owns: the collectors of one member. Must not know: HTTP. A newcomer's trap: each member has a
 //! registry of its own, because tests and `kijabi up` run several members in one process.
 
+mod condition;
 pub(crate) mod disk;
 pub(crate) mod lease;
 pub(crate) mod mvcc;
@@ -23,6 +24,7 @@ use crate::config::Config;
 use crate::logging::lines;
 use crate::store::Standing;
 use crate::watch::Tally;
+use condition::ConditionMetrics;
 use disk::DiskMetrics;
 use kijabi_base::metrics::process::ProcessMetrics;
 use kijabi_base::metrics::register;
@@ -40,6 +42,7 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 pub(crate) struct Metrics {
     registry: Registry,
     pub(crate) rpc: RpcMetrics,
+    pub(crate) condition: ConditionMetrics,
     pub(crate) disk: DiskMetrics,
     pub(crate) mvcc: MvccMetrics,
     pub(crate) lease: LeaseMetrics,
@@ -197,6 +200,7 @@ impl Metrics {
                 "Whether a snapshot is being installed.",
             ),
             slow_apply: config.warning_apply,
+            condition: ConditionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
             mvcc: MvccMetrics::new(&registry),
             lease: LeaseMetrics::new(&registry),

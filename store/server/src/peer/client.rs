@@ -26,7 +26,7 @@ use super::admit::{CLUSTER_ID, SENDER, TARGET, VERSION, VERSION_HEADER};
 use super::connect::{self, Addresses, Dial, Patience};
 use super::forward::Forwarder;
 use super::wire;
-use crate::consensus::types::Vote;
+use crate::consensus::types::{LogId, Vote};
 use crate::crew::Spawner;
 use crate::identity::Identity;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
@@ -269,10 +269,21 @@ impl Link {
         call(limit, client.digest(within(pb::DigestRequest { index }, limit))).await
     }
 
-    /// The parts of the member's state, without a limit of time for the whole.
-    pub(crate) async fn fetch_state(&self) -> Result<tonic::Streaming<pb::SnapshotPart>, Status> {
-        let mut client = self.bulk.clone();
-        Ok(client.fetch_state(Request::new(pb::FetchStateRequest {})).await?.into_inner())
+    /// The member's vote and the end of its log. It asks for a pre-vote in term 0, which changes
+    /// nothing and which every version answers.
+    pub(crate) async fn position(
+        &self,
+        own: u64,
+        limit: Duration,
+    ) -> Result<(Vote, Option<LogId>), Status> {
+        let mut client = self.control.clone();
+        let request = pb::VoteRequest {
+            vote: Some(wire::from_vote(&Vote::new(0, own))),
+            last: Some(pb::LogId { term: u64::MAX, index: 0 }),
+            leadership_transfer: false,
+        };
+        let answer = wire::to_vote_response(call(limit, client.pre_vote(request)).await?)?;
+        Ok((answer.vote, answer.last_log_id))
     }
 }
 

@@ -17,7 +17,8 @@ use super::contact::Contact;
 use super::streams::Open;
 use super::wire::{self, Malformed};
 use crate::consensus::types::Vote;
-use crate::consensus::{Raft, TypeConfig};
+use crate::consensus::{LogStore, Raft, TypeConfig};
+use crate::fatal::Fatal;
 use crate::metrics::Metrics;
 
 /// The stream of one leader.
@@ -25,6 +26,8 @@ pub(super) struct Entries {
     pub(super) leader: u64,
     pub(super) contact: Contact,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) log: LogStore,
+    pub(super) fatal: Fatal,
     /// The stream is open for as long as this is there.
     pub(super) open: Open,
 }
@@ -44,7 +47,7 @@ impl Entries {
         messages: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     ) -> impl Stream<Item = Result<pb::AppendResponse, Status>> + Send + 'static {
         let (silent, metrics, leader) = (Silent::default(), Arc::clone(&self.metrics), self.leader);
-        let asked = Arc::clone(&silent);
+        let (asked, log, fatal) = (Arc::clone(&silent), self.log.clone(), self.fatal.clone());
         let requests = messages.map(move |message| {
             let checked = message.map_err(|error| error.to_string()).and_then(|message| {
                 let is_silent = message.silent && message.entries.is_empty();
@@ -52,6 +55,7 @@ impl Entries {
                     metrics.peers.malformed(leader);
                     error.to_string()
                 })?;
+                log.check_leader(&request).inspect_err(|why| fatal.stop(why.as_str()))?;
                 asked.lock().push_back(is_silent);
                 Ok(request)
             });

@@ -36,11 +36,13 @@ use super::snapshot::{self, Incoming};
 use super::streams::Streams;
 use super::vouch::Vouchers;
 use super::wire::{self, Malformed};
+use crate::condition::Stall;
 use crate::consensus::election::Precedence;
 use crate::consensus::types::{SnapshotMeta, decode};
 use crate::consensus::{Applier, Awaited, LogStore, Raft, Rollbacks};
 use crate::demise::Demise;
 use crate::error::Error;
+use crate::fatal::Fatal;
 use crate::identity::Identity;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
 use crate::logging::Repeats;
@@ -70,6 +72,7 @@ pub(crate) struct PeerPortParts {
     pub(crate) contact: Contact,
     pub(crate) streams: Streams,
     pub(crate) demise: Demise,
+    pub(crate) fatal: Fatal,
     /// Ends the streams that would never end by themselves.
     pub(crate) stop: Shutdown,
     pub(crate) metrics: Arc<Metrics>,
@@ -213,6 +216,8 @@ impl Peer for PeerPort {
             leader,
             contact: self.0.parts.contact.clone(),
             metrics: Arc::clone(&self.0.parts.metrics),
+            log: self.0.parts.log.clone(),
+            fatal: self.0.parts.fatal.clone(),
             open: self.0.parts.streams.open(leader),
         };
         let stop = self.0.parts.stop.clone();
@@ -235,6 +240,10 @@ impl Peer for PeerPort {
             Ok(_) => self.0.parts.contact.heard(leader),
             Err(AppendError::Conflict { log_id, .. }) => self.0.parts.rollbacks.lost(*log_id),
             Err(AppendError::HigherVote(_)) => {}
+        }
+        // The leader must not take it for part of a quorum that can commit.
+        if answer.is_ok() && self.0.parts.store.condition().stall() == Some(Stall::Log) {
+            return Err(Status::unavailable(Stall::Log.to_string()));
         }
         Ok(Response::new(wire::from_appended(&answer)))
     }
@@ -269,6 +278,10 @@ impl Peer for PeerPort {
         check_vote(&asked.vote, candidate)?;
         self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
         let (term, rank) = (asked.vote.leader_id.term, (asked.last_log_id, candidate));
+        // A damaged member asks so what it may have lost, which one that has lost some cannot tell.
+        if term == 0 && !self.0.parts.rollbacks.is_whole(&self.0.parts.log) {
+            return Err(Status::unavailable("this member is being repaired itself"));
+        }
         let answer = self.0.raft.pre_vote(asked).await.map_err(stopped)?;
         if answer.vote_granted {
             let own = (answer.last_log_id, self.0.parts.identity.member_id);
@@ -430,8 +443,9 @@ impl Peer for PeerPort {
             return Err(Status::resource_exhausted("another state is being sent"));
         };
         tracing::warn!(to = %format_args!("{member:x}"), "sending the state");
-        let checkpoint = self.0.parts.applier.checkpoint().await.map_err(stopped)?;
-        let parts = snapshot::parts(pb::SnapshotHead::default(), Arc::new(checkpoint));
+        let (_, checkpoint) = self.0.parts.applier.checkpoint().await.map_err(stopped)?;
+        let condition = self.0.parts.store.condition().clone();
+        let parts = snapshot::parts(pb::SnapshotHead::default(), checkpoint, condition);
         let stop = self.0.parts.stop.clone();
         let parts = ReceiverStream::new(parts).map(move |part| {
             let _sending = &sending;

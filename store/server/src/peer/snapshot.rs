@@ -16,12 +16,14 @@ use kijabi_proto::peer as pb;
 use kijabi_proto::peer::snapshot_part::Part;
 use tokio::sync::mpsc;
 
+use crate::condition::Condition;
 use crate::limits::{SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PARTS_AHEAD_MAX};
 
 /// The parts of a snapshot. The receiver's end going away ends the reading, too.
 pub(crate) fn parts(
     head: pb::SnapshotHead,
     snapshot: Arc<Checkpoint>,
+    condition: Condition,
 ) -> mpsc::Receiver<pb::SnapshotPart> {
     let (sender, parts) = mpsc::channel(SNAPSHOT_PARTS_AHEAD_MAX);
     tasks::blocking(move || {
@@ -43,6 +45,9 @@ pub(crate) fn parts(
         if let Err(error) = sent {
             // The receiver misses the stream's end and refuses it.
             tracing::warn!(%error, "a snapshot cannot be read");
+            if kijabi_disk::state::is_damage(&error) {
+                condition.report_damage(error);
+            }
         }
     });
     parts

@@ -171,6 +171,10 @@ impl Health {
 
     /// Whether the members agree on what may be read.
     async fn read_agreed(&self) -> Result<(), String> {
+        // Reads may still work, but writes through this member would not.
+        if let Some(stall) = self.store.condition().stall() {
+            return Err(format!("the disk is stalled: {stall}"));
+        }
         let barrier = self.store.read_barrier().await;
         barrier.map_err(|error| EtcdError::from(&error).text().to_owned())
     }

@@ -72,15 +72,11 @@ async fn a_member_with_other_data_stops_serving_and_gets_the_right_one() {
     write_by_value(&mut other).await;
     eventually("the right data came back", || async {
         let mut client = cluster.client(odd).await;
-        match value(&mut client, "k").await {
-            Ok(value) => value == "right",
-            Err(refused) => {
-                assert!(refused.contains("etcdserver: corrupt cluster"), "{refused}");
-                false
-            }
-        }
+        value(&mut client, "k").await.is_ok_and(|value| value == "right")
     })
     .await;
+    assert!(cluster.configs[odd].data_dir.join("member.damaged.1/snap").exists());
+    let mut client = cluster.client(odd).await;
     assert_eq!(value(&mut client, "branch").await.unwrap(), "then");
     // It is a member like any other, and the cluster has no alarm.
     for number in 0..20 {

@@ -22,6 +22,8 @@ mod membership_etcdctl;
 mod membership_sequences;
 mod membership_states;
 mod rejoin;
+mod repair;
+mod stopping;
 mod support;
 mod tls;
 mod watch_cluster;

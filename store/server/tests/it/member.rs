@@ -393,12 +393,9 @@ async fn a_log_that_is_gone_is_an_error_not_an_empty_store() {
     member.shutdown().await;
     std::fs::remove_dir_all(dir.path().join("data/member/wal")).unwrap();
     let error = Member::start(config(dir.path())).await.err().unwrap().to_string();
-    let expected = format!(
-        "consensus cannot start: the state is at entry 3, but the raft log is empty: \
-         a .wal file below {} is missing or cut short",
-        dir.path().join("data").display()
-    );
-    assert_eq!(error, expected);
+    let path = dir.path().join("data/member/wal/0000000000000001.wal");
+    assert!(error.starts_with(&format!("raft log: {} ", path.display())), "{error}");
+    assert!(error.contains("missing or cut short"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,20 +13,20 @@ use crate::support::{Cluster, PATIENCE, eventually};
 use crate::web;
 
 /// A log that soon loses its beginning.
-fn short_log(config: &mut Config) {
+pub(crate) fn short_log(config: &mut Config) {
     lenient(config);
     config.snapshot_entries = 50;
     config.snapshot_catch_up_entries = 10;
 }
 
-async fn put_many(cluster: &Cluster, through: usize, count: usize) {
+pub(crate) async fn put_many(cluster: &Cluster, through: usize, count: usize) {
     let mut client = cluster.client(through).await;
     for number in 0..count {
         client.put(format!("k{number}"), "v", None).await.unwrap();
     }
 }
 
-async fn restart(cluster: &mut Cluster, number: usize) {
+pub(crate) async fn restart(cluster: &mut Cluster, number: usize) {
     tokio::time::timeout(PATIENCE, cluster.restart(number)).await.expect("it becomes ready");
 }
 
@@ -47,7 +47,7 @@ async fn join(cluster: &mut Cluster, number: usize, through: usize) {
 }
 
 /// Only a voter can be given the lead.
-async fn assert_votes(cluster: &Cluster, number: usize) {
+pub(crate) async fn assert_votes(cluster: &Cluster, number: usize) {
     let id = id_of(cluster, number).await;
     eventually("it leads", || async {
         let leader = cluster.leader().await;
@@ -92,7 +92,7 @@ async fn the_founder_is_replaced_after_snapshots() {
 }
 
 /// The sum of a member's metrics whose names begin so.
-async fn metric(member: &Member, name: &str) -> u64 {
+pub(crate) async fn metric(member: &Member, name: &str) -> u64 {
     let shown = web::read(web::send(member, web::empty(Method::GET, "/metrics")).await).await.2;
     let lines = shown.lines().filter(|line| line.starts_with(name));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
@@ -158,7 +158,7 @@ async fn a_member_whose_disk_was_rolled_back_makes_no_quorum_with_an_unconfirmed
     cluster.shutdown().await;
 }
 
-async fn assert_takes_no_write(cluster: &Cluster, member: usize) {
+pub(crate) async fn assert_takes_no_write(cluster: &Cluster, member: usize) {
     let options = ConnectOptions::new().with_timeout(Duration::from_secs(3));
     let urls = cluster.member(member).client_urls();
     let mut client = etcd_client::Client::connect(urls, Some(options)).await.unwrap();

@@ -1,0 +1,91 @@
+//! Watches the disk. A leader whose disk hangs hands over, and a member with damaged files stops
+//! for a repair.
+// Differs from etcd: there a hung sync stops the heartbeats, and damage is left to the operator.
+
+use kijabi_disk::wal::Wal;
+
+use crate::condition::{Condition, Stall};
+use crate::consensus::{Applier, Roster};
+use crate::fatal::Fatal;
+use crate::store::Store;
+use crate::transfer;
+
+/// Looks in one election timeout. They are counted instead of the time, so that a process which was
+/// paused does not blame its disk.
+const LOOKS: u32 = 2;
+/// Election timeouts for one write to the log, or for applying one entry.
+const STALL_TIMEOUTS: u32 = 3;
+/// The same for a snapshot, which takes a dozen syncs.
+const SNAPSHOT_TIMEOUTS: u32 = 30;
+/// Election timeouts between two handovers: the next leader's disk may be no better.
+const HANDOVER_TIMEOUTS: u32 = 5;
+
+/// For how many looks the same piece of work has been under way.
+#[derive(Default)]
+struct Pending {
+    work: Option<u64>,
+    looks: u32,
+}
+
+impl Pending {
+    fn exceeds(&mut self, work: Option<u64>, timeouts: u32) -> bool {
+        let is_same = work.is_some() && work == self.work;
+        *self = Self { work, looks: if is_same { self.looks.saturating_add(1) } else { 0 } };
+        self.looks >= timeouts * LOOKS
+    }
+}
+
+/// Reports the damage that reads of the log and the state have met.
+pub(crate) fn collect_damage(condition: &Condition, wal: &Wal, applier: &Applier) {
+    if let Some(error) = wal.damage() {
+        condition.report_damage(error);
+    }
+    if let Some(error) = applier.state().damage() {
+        condition.report_damage(error);
+    }
+}
+
+/// Runs until the member stops.
+pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, fatal: Fatal) {
+    let (mut log, mut apply, mut snapshot) = <(Pending, Pending, Pending)>::default();
+    let (condition, mut pause) = (store.condition(), 0_u32);
+    loop {
+        tokio::time::sleep(store.config().election_timeout / LOOKS).await;
+        // A follower may be installing a snapshot, which takes its time and holds up nobody else.
+        let (leads, committed) = (store.is_leader(), store.standing().committed_index);
+        let applying = Some(store.applied_index()).filter(|applied| leads && *applied < committed);
+        let stalls = [
+            (Stall::Log, log.exceeds(wal.write_under_way(), STALL_TIMEOUTS)),
+            (Stall::Apply, apply.exceeds(applying, STALL_TIMEOUTS)),
+            (Stall::Snapshot, snapshot.exceeds(applier.checkpoint_under_way(), SNAPSHOT_TIMEOUTS)),
+        ];
+        let stall = stalls.into_iter().find_map(|(stall, is_so)| is_so.then_some(stall));
+        condition.report_stall(stall);
+        collect_damage(condition, &wal, &applier);
+        store.metrics().condition.show(condition);
+        pause = pause.saturating_sub(1);
+        if let Some(stall) = stall.filter(|_| leads && pause == 0) {
+            pause = HANDOVER_TIMEOUTS * LOOKS;
+            transfer::resign(&store, &stall.to_string()).await;
+        }
+        // The only voter has nobody to repair from, and goes on with what it can still read.
+        if let Some(why) = condition.damage()
+            && Roster::look(store.route().raft()).voters.iter().any(|id| *id != store.member_id())
+        {
+            return fatal.stop(why);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_is_always_busy_or_always_idle_is_not_stalled() {
+        let mut pending = Pending::default();
+        assert!((0..100).all(|look| !pending.exceeds(Some(look / 5), STALL_TIMEOUTS)));
+        assert!((0..100).all(|_| !pending.exceeds(None, STALL_TIMEOUTS)));
+        assert_eq!((0..100).find(|_| pending.exceeds(Some(7), STALL_TIMEOUTS)), Some(6));
+    }
+}

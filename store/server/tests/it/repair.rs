@@ -1,0 +1,261 @@
+//! Members with damaged files: one of several repairs itself, and the only one keeps what it has.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use etcd_client::GetOptions;
+use http::{Method, StatusCode};
+use kijabi_base::{rng, tasks};
+use kijabi_server::{Config, Member};
+use tokio::time::timeout;
+
+use crate::rejoin::{assert_takes_no_write, assert_votes, metric, put_many, restart, short_log};
+use crate::support::growth::grow;
+use crate::support::process::copy_directory;
+use crate::support::{Cluster, PATIENCE, eventually};
+use crate::web;
+
+const KEYS: usize = 120;
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Missing,
+    Empty,
+    Cut,
+    Zeroed,
+    Flipped,
+}
+
+impl Damage {
+    /// In the middle of what was written: the rest of a log's file is reserved space.
+    fn apply(self, path: &Path) {
+        let bytes = fs::read(path).unwrap();
+        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 2;
+        let file = fs::File::options().write(true).open(path).unwrap();
+        let done = match self {
+            Self::Missing => fs::remove_file(path),
+            Self::Empty => file.set_len(0),
+            Self::Cut => file.set_len(middle as u64),
+            Self::Zeroed => file.write_all_at(&vec![0; bytes.len() - middle], middle as u64),
+            // Eight in a row, since the log has padding that nothing reads.
+            Self::Flipped => {
+                let flipped: Vec<u8> = bytes[middle..].iter().take(8).map(|it| it ^ 1).collect();
+                file.write_all_at(&flipped, middle as u64)
+            }
+        };
+        done.unwrap();
+    }
+}
+
+fn small(config: &mut Config) {
+    short_log(config);
+    config.wal_file_bytes = 1 << 20;
+}
+
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let below = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => BTreeMap::from([(path, bytes)]),
+        Err(_) if path.is_dir() => contents(&path),
+        Err(_) => BTreeMap::new(),
+    };
+    paths.flat_map(below).collect()
+}
+
+/// The largest file in use that has `part` in its path.
+fn file(config: &Config, part: &str) -> PathBuf {
+    let all = contents(&config.data_dir.join("member")).into_iter();
+    let has = |path: &Path, part| path.to_str().unwrap().contains(part);
+    let found = all.filter(|(path, _)| has(path, part) && !has(path, "checkpoint"));
+    found.max_by_key(|(_, bytes)| bytes.len()).expect(part).0
+}
+
+async fn keys(cluster: &Cluster, member: usize) -> Option<usize> {
+    let all = cluster.client(member).await.get("k", Some(GetOptions::new().with_prefix())).await;
+    Some(all.ok()?.kvs().len())
+}
+
+/// Values that no start reads, in a table.
+async fn put_large(cluster: &mut Cluster, member: usize) {
+    let mut client = cluster.client(member).await;
+    for number in 0..KEYS {
+        let mut value = vec![0; 6_000];
+        rng::fill(&mut value);
+        client.put(format!("k{number}"), value, None).await.unwrap();
+    }
+    cluster.stop(member).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_of_three_returns_by_itself_whichever_file_is_damaged() {
+    use Damage::{Cut, Empty, Flipped, Missing, Zeroed};
+    let mut cluster = Cluster::start_with(3, small).await;
+    put_many(&cluster, 0, KEYS).await;
+    let parts = [".wal", ".sst", "MANIFEST", "snap/CURRENT", "identity", "peers", "synced"];
+    for part in parts {
+        for damage in [Missing, Empty, Cut, Zeroed, Flipped] {
+            println!("{part}: {damage:?}");
+            put_many(&cluster, 0, 10).await;
+            cluster.stop(0).await;
+            damage.apply(&file(&cluster.configs[0], part));
+            restart(&mut cluster, 0).await;
+            eventually("it has all keys", || async { keys(&cluster, 0).await == Some(KEYS) }).await;
+        }
+    }
+    assert_eq!(metric(cluster.member(0), "kijabi_store_damaged_copies").await, 2);
+    cluster.shutdown().await;
+}
+
+/// Member 0 loses its log, 1 lags, and 2, which alone has the last writes, is down.
+async fn no_write_is_lost_with_a_lagging_member(lose: impl Fn(&mut Config)) {
+    let mut cluster = Cluster::start_with(3, |config| config.wal_file_bytes = 1 << 20).await;
+    cluster.stop(1).await;
+    put_many(&cluster, 2, KEYS).await;
+    cluster.stop(0).await;
+    cluster.stop(2).await;
+    lose(&mut cluster.configs[0]);
+    let start =
+        |member: usize| tasks::spawn("test", Member::start(cluster.configs[member].clone()));
+    let mut lagging = start(1);
+    let peer = &cluster.configs[1].listen_peer_urls[0]["http://".len()..];
+    eventually("it listens", || async { tokio::net::TcpStream::connect(peer).await.is_ok() }).await;
+    let damaged = start(0);
+    assert!(timeout(Duration::from_secs(4), &mut lagging).await.is_err(), "two elected a leader");
+    assert!(!cluster.configs[0].data_dir.join("member.damaged.1").exists());
+    for (member, starting) in [damaged, lagging, start(2)].into_iter().enumerate() {
+        cluster.members[member] =
+            Some(timeout(PATIENCE, starting).await.unwrap().unwrap().unwrap());
+        assert_eq!(keys(&cluster, member).await, Some(KEYS));
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_lost_its_log_helps_elect_nobody() {
+    let lose = |damage: Damage| move |config: &mut Config| damage.apply(&file(config, ".wal"));
+    let wipe = |config: &mut Config| {
+        fs::remove_dir_all(&config.data_dir).unwrap();
+        config.initial_cluster_existing = true;
+    };
+    tokio::join!(
+        no_write_is_lost_with_a_lagging_member(lose(Damage::Empty)),
+        no_write_is_lost_with_a_lagging_member(lose(Damage::Zeroed)),
+        no_write_is_lost_with_a_lagging_member(wipe),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_waits_for_the_others_says_so_and_changes_nothing() {
+    let mut cluster = Cluster::start_with(3, small).await;
+    cluster.stop(1).await;
+    cluster.stop(0).await;
+    let url = kijabi_test_ports::free_url();
+    let config = Config { listen_client_urls: vec![url.clone()], ..cluster.configs[0].clone() };
+    Damage::Cut.apply(&file(&config, ".wal"));
+    let before = contents(&config.data_dir);
+    let starting = tasks::spawn("test", Member::start(config.clone()));
+    for (path, said) in [("health", "ALARM CORRUPT"), ("metrics", "kijabi_store_damaged 1")] {
+        eventually(said, || async {
+            let mut curl = tokio::process::Command::new("curl");
+            let asked =
+                curl.args(["-s", "-m5", "--noproxy", "*", &format!("{url}/{path}")]).output();
+            String::from_utf8_lossy(&asked.await.unwrap().stdout).contains(said)
+        })
+        .await;
+    }
+    assert_takes_no_write(&cluster, 2).await;
+    assert!(contents(&config.data_dir) == before, "its files have changed");
+    restart(&mut cluster, 1).await;
+    cluster.members[0] = Some(timeout(PATIENCE, starting).await.unwrap().unwrap().unwrap());
+    cluster.shutdown().await;
+}
+
+/// With the third member down, and afterwards it can lead and send a snapshot.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_meets_a_damaged_table_sets_off_a_repair() {
+    let mut cluster = Cluster::start_with(3, small).await;
+    put_large(&mut cluster, 0).await;
+    Damage::Flipped.apply(&file(&cluster.configs[0], ".sst"));
+    restart(&mut cluster, 0).await;
+    cluster.stop(2).await;
+    eventually("it has all keys", || async { keys(&cluster, 0).await == Some(KEYS) }).await;
+    assert_eq!(metric(cluster.member(0), "kijabi_store_damaged_copies").await, 1);
+    assert_votes(&cluster, 0).await;
+    grow(&mut cluster, 0, false).await;
+    assert_eq!(keys(&cluster, 3).await, Some(KEYS));
+    cluster.shutdown().await;
+}
+
+/// The founder's log begins with a membership in which it decides alone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_with_its_log_on_another_disk_is_repaired_from_the_logs_beginning() {
+    let mut cluster = Cluster::start_with(1, |config| {
+        config.strict_reconfig_check = false;
+        config.wal_dir = Some(config.data_dir.with_extension("log"));
+    })
+    .await;
+    put_many(&cluster, 0, 600).await;
+    grow(&mut cluster, 0, false).await;
+    cluster.stop(0).await;
+    let log = cluster.configs[0].wal_dir.clone().unwrap();
+    fs::write(log.join("0000000000000001.wal"), "").unwrap();
+    restart(&mut cluster, 0).await;
+    assert_eq!(keys(&cluster, 0).await, Some(600));
+    assert!(log.join("member.damaged.1/0000000000000001.wal").exists());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_scrub_finds_what_nobody_reads_and_the_only_member_says_so() {
+    let mut cluster = Cluster::start(1).await;
+    put_large(&mut cluster, 0).await;
+    let table = file(&cluster.configs[0], ".sst");
+    cluster.configs[0].corrupt_check_interval = Duration::from_secs(1);
+    cluster.restart(0).await;
+    let member = cluster.member(0);
+    eventually("a scrub", || async { metric(member, "kijabi_store_scrubs_total").await > 0 }).await;
+    Damage::Flipped.apply(&table);
+    eventually("it is found", || async { metric(member, "kijabi_store_damaged ").await == 1 })
+        .await;
+    let health = web::send(member, web::empty(Method::GET, "/health")).await;
+    assert_eq!(health.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(cluster.client(0).await.get("k0", None).await.unwrap().count(), 1);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_length_in_the_manifest_costs_the_only_member_no_file() {
+    let mut cluster = Cluster::start_with(1, small).await;
+    put_many(&cluster, 0, KEYS).await;
+    let (config, whole) = (cluster.configs[0].clone(), cluster.dir.path().join("whole"));
+    let manifest = file(&config, "MANIFEST");
+    cluster.stop(0).await;
+    copy_directory(&config.data_dir, &whole);
+    let (bytes, mut at, mut refused) = (fs::read(&manifest).unwrap(), 0, 0);
+    // A record has a checksum of 4 bytes, a length of 2, and a type.
+    while at < bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at + 5] ^= 0x40;
+        fs::write(&manifest, damaged).unwrap();
+        let before = contents(&config.data_dir);
+        match Member::start(config.clone()).await {
+            Ok(member) => {
+                cluster.members[0] = Some(member);
+                assert_eq!(keys(&cluster, 0).await, Some(KEYS));
+                cluster.stop(0).await;
+            }
+            Err(error) => {
+                assert!(error.to_string().contains(manifest.to_str().unwrap()), "{error}");
+                assert!(contents(&config.data_dir) == before, "files have changed: {error}");
+                refused += 1;
+            }
+        }
+        fs::remove_dir_all(&config.data_dir).unwrap();
+        copy_directory(&whole, &config.data_dir);
+        at += 7 + usize::from(u16::from_le_bytes([bytes[at + 4], bytes[at + 5]]));
+    }
+    assert!(refused > 0);
+}
