@@ -167,7 +167,8 @@ fn interrupted_creation(content: &Bytes, path: PathBuf) -> Result<Option<Scanned
 
 /// Whether there are only zeros. Many at a time: there are millions.
 fn is_zero(bytes: &[u8]) -> bool {
-    bytes.chunks(4096).all(|chunk| chunk.iter().fold(0, |any, byte| any | byte) == 0)
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }
 
 /// The offset of an intact frame that was written after the place `broken` had become durable.

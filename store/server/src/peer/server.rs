@@ -134,9 +134,7 @@ impl PeerPort {
             is_member(&self.0.raft, id)
         });
         let admitted = match admitted {
-            Ok(sender) if may_be_news && !self.0.vouchers.know(sender).await => {
-                Err(Refusal::NotAMember)
-            }
+            Ok(sender) if may_be_news && !self.knows(sender).await => Err(Refusal::NotAMember),
             admitted => admitted,
         };
         match admitted {
@@ -158,6 +156,11 @@ impl PeerPort {
                 refused(refusal).into_http()
             }
         }
+    }
+
+    /// A member that is being repaired passes through old memberships, which say nothing of today.
+    async fn knows(&self, sender: u64) -> bool {
+        !self.0.parts.rollbacks.is_whole(&self.0.parts.log) || self.0.vouchers.know(sender).await
     }
 
     /// Whether a request is for [`PeerPort::answer`].
