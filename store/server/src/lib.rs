@@ -21,6 +21,8 @@ mod error;
 mod fatal;
 mod framing;
 pub mod front;
+#[doc(hidden)]
+pub mod fuzz;
 mod identity;
 mod integrity;
 mod leases;

@@ -6,6 +6,7 @@
 mod expressions;
 mod files;
 mod objects;
+mod store;
 mod wire;
 
 /// A parser with its properties.
@@ -39,6 +40,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etcd-log", run: files::etcd_log, seeds: files::etcd_log_seeds },
     Target { name: "snapshot", run: files::snapshot, seeds: files::snapshot_seeds },
     Target { name: "bbolt", run: files::bbolt, seeds: files::bbolt_seeds },
+    Target { name: "http2", run: kijabi_server::fuzz::frames, seeds: store::frame_seeds },
+    Target { name: "gateway", run: kijabi_server::fuzz::gateway, seeds: store::gateway_seeds },
+    Target { name: "peer", run: kijabi_server::fuzz::peer, seeds: store::peer_seeds },
 ];
 
 /// One seed for each line that is not blank.

@@ -28,7 +28,7 @@ const TOO_MANY: usize = 64;
 
 /// A stream that ends when its client sends too many frames that ask for nothing.
 #[derive(Debug)]
-pub(super) struct Calm<S> {
+pub(crate) struct Calm<S> {
     stream: S,
     frames: Frames,
     /// What the library is told at the end, and how much of it was.
@@ -36,7 +36,7 @@ pub(super) struct Calm<S> {
 }
 
 impl<S> Calm<S> {
-    pub(super) fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         Self { stream, frames: Frames::default(), last_words: None }
     }
 }

@@ -5,8 +5,8 @@
 //! nothing, but nobody is accepted before the member is ready.
 
 mod access;
-mod authority;
-mod calm;
+pub(crate) mod authority;
+pub(crate) mod calm;
 mod clients;
 mod connection;
 mod counted;

@@ -32,7 +32,7 @@ const READ_BYTES: usize = 4_096;
 
 /// A stream that cuts the scheme out of the authority of HTTP/2 requests.
 #[derive(Debug)]
-pub(super) struct Lenient<S> {
+pub(crate) struct Lenient<S> {
     stream: S,
     filter: Filter,
     /// Ready to be read.
@@ -43,7 +43,7 @@ pub(super) struct Lenient<S> {
 }
 
 impl<S> Lenient<S> {
-    pub(super) fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         let patience = Some(Box::pin(tokio::time::sleep(FIRST_WORDS_TIMEOUT)));
         let (filter, output) = (Filter::default(), BytesMut::new());
         Self { stream, filter, output, ended: false, patience }

@@ -19,7 +19,7 @@ use super::scan::{Finder, Found, UNEXPECTED_END};
 use crate::status::EtcdError;
 
 /// A body of JSON values.
-pub(super) struct JsonBody {
+pub(crate) struct JsonBody {
     body: Body,
     buffer: BytesMut,
     ended: bool,
@@ -31,12 +31,12 @@ pub(super) struct JsonBody {
 
 impl JsonBody {
     /// Values of at most `bytes_max` bytes, each a message `of` one kind.
-    pub(super) fn new(body: Body, bytes_max: usize, of: MessageDescriptor) -> Self {
+    pub(crate) fn new(body: Body, bytes_max: usize, of: MessageDescriptor) -> Self {
         Self { body, buffer: BytesMut::new(), ended: false, bytes_max, of }
     }
 
     /// The next message, encoded; `None` at the end.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
         let mut finder = Finder::default();
         loop {
             match finder.look(&self.buffer, self.ended).map_err(Status::invalid_argument)? {
@@ -94,6 +94,6 @@ impl JsonBody {
 
 /// A part of a body.
 #[allow(clippy::unnecessary_wraps, reason = "bodies are made of results")]
-pub(super) fn data(bytes: Bytes) -> Result<Frame<Bytes>, Infallible> {
+pub(crate) fn data(bytes: Bytes) -> Result<Frame<Bytes>, Infallible> {
     Ok(Frame::data(bytes))
 }

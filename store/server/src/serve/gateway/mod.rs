@@ -5,7 +5,7 @@
 //! A newcomer's trap: a stream's HTTP status is decided by its first message, so nothing is
 //! answered before that has come.
 
-mod body;
+pub(crate) mod body;
 mod decode;
 mod encode;
 mod messages;

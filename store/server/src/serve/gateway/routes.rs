@@ -72,7 +72,7 @@ pub(crate) fn pool() -> &'static DescriptorPool {
 }
 
 /// The RPC of a path below `/v3/`.
-pub(super) fn find(path: &str) -> Option<&'static MethodDescriptor> {
+pub(crate) fn find(path: &str) -> Option<&'static MethodDescriptor> {
     static TABLE: OnceLock<BTreeMap<&'static str, MethodDescriptor>> = OnceLock::new();
     let read = || {
         let entry = |(path, rpc): &(&'static str, &'static str)| (*path, method(rpc));

@@ -1,0 +1,72 @@
+//! Fuzz targets for the parsers that run before authentication, and for peer messages. Each panics
+//! if a property does not hold, and says whether the input was accepted. `tests/fuzz` has the seeds.
+
+use bytes::Bytes;
+use futures::executor::block_on;
+use http_body_util::StreamBody;
+use kijabi_proto::peer as pb;
+use prost::Message as _;
+use prost_reflect::DynamicMessage;
+use tokio::io::AsyncReadExt as _;
+use tonic::body::Body;
+
+use crate::consensus::types::{SnapshotMeta, decode};
+use crate::peer::wire;
+use crate::serve::authority::Lenient;
+use crate::serve::calm::Calm;
+use crate::serve::gateway::body::{JsonBody, data};
+use crate::serve::gateway::routes;
+
+/// What a client sends on a connection. The HTTP/2 library gets the same wherever a packet ends.
+pub fn frames(input: &[u8]) -> bool {
+    let read = |cut: usize| {
+        let (first, second) = input.split_at(cut);
+        let mut passed = Vec::new();
+        let read = block_on(Lenient::new(Calm::new(first.chain(second))).read_to_end(&mut passed));
+        read.ok().map(|_| passed)
+    };
+    let whole = read(0);
+    if let (Some(whole), Some(cut)) = (&whole, read(input.len() * 2 / 3)) {
+        assert_eq!(*whole, cut);
+    }
+    whole.is_some()
+}
+
+/// A path of the JSON gateway, a space and a body. It gives the same message wherever a packet ends,
+/// and one that can be decoded.
+pub fn gateway(input: &[u8]) -> bool {
+    let mut parts = input.splitn(2, |byte| *byte == b' ');
+    let method = parts.next().and_then(|path| routes::find(std::str::from_utf8(path).ok()?));
+    let (Some(method), Some(body)) = (method, parts.next()) else { return false };
+    let read = |size: usize| {
+        let pieces: Vec<_> = body.chunks(size).map(Bytes::copy_from_slice).map(data).collect();
+        let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
+        block_on(JsonBody::new(body, usize::MAX, method.input()).next()).ok().flatten()
+    };
+    let whole = read(usize::MAX);
+    assert_eq!(whole, read(7));
+    let Some(message) = whole else { return false };
+    DynamicMessage::decode(method.input(), &message[..]).expect("the gateway's own encoding");
+    true
+}
+
+/// Bytes as each message between members. Entries that are accepted follow each other, and are
+/// accepted again when they are passed on.
+pub fn peer(input: &[u8]) -> bool {
+    let append = pb::AppendRequest::decode(input).ok().and_then(|it| wire::to_append(it).ok());
+    let accepted = [
+        append.is_some(),
+        pb::AppendResponse::decode(input).is_ok_and(|it| wire::to_appended(it).is_ok()),
+        pb::VoteRequest::decode(input).is_ok_and(|it| wire::to_vote_request(it, None).is_ok()),
+        pb::VoteResponse::decode(input).is_ok_and(|it| wire::to_vote_response(it).is_ok()),
+        pb::TransferLeaderRequest::decode(input).is_ok_and(|it| wire::to_transfer(it).is_ok()),
+        decode::<SnapshotMeta>(input).is_ok(),
+    ];
+    if let Some(request) = append {
+        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|it| it.log_id));
+        assert!(ids.is_sorted_by(|a, b| a < b && a.index + 1 == b.index));
+        let passed_on = wire::from_append(request).expect("what was read can be written");
+        assert!(wire::to_append(passed_on).is_ok());
+    }
+    accepted.contains(&true)
+}
