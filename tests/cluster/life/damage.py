@@ -55,6 +55,8 @@ def lose_file(cluster):
     damage(machine.file(file), kind)
     cluster.say(f"{machine}: {file} is {kind}")
     machine.start()
+    if area == "store/" and len(cluster.masters) > 1:
+        return  # The member repairs itself.
 
     def remedy():
         if not machine.is_on:
@@ -67,13 +69,9 @@ def lose_file(cluster):
             machine.stop()
             machine.file(file).write_bytes(content)
             machine.start()
-        elif len(cluster.masters) == 1:
+        else:
             require("kijabi recover --from-backup" in line, line)
             recoveries.restore_in_place(cluster, cluster.backups[-1], machine)
-        else:
-            require("`kijabi reset` and then `kijabi join`" in line, line)
-            cluster.reset(machine)
-            cluster.join(machine, as_master=True)
         return True
 
     cluster.remedies.append(remedy)
