@@ -19,9 +19,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kijabi_base::clock::{self, Instant};
 use kijabi_proto::peer as pb;
 use openraft::raft::TransferLeaderRequest;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 
@@ -49,6 +51,8 @@ const ROUNDS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(60);
 /// For so many election timeouts connections to a leader must have failed.
 const UNREACHABLE_TIMEOUTS: u32 = 3;
+/// For so many it gets no vote afterwards: it may have the longest log, and would win again.
+const BARRED_TIMEOUTS: u32 = 6;
 
 /// What this member knows of its leader's end. Cloning shares.
 #[derive(Clone)]
@@ -63,6 +67,8 @@ pub(crate) struct Demise {
     looks: Arc<AtomicBool>,
     /// Another member has asked, and the leader is gone.
     news: Arc<Notify>,
+    /// The last leader that this member and another could not connect to, and when.
+    barred: Arc<Mutex<Option<(u64, Instant)>>>,
 }
 
 /// What looking after a leader has shown.
@@ -103,6 +109,7 @@ impl Demise {
             probes,
             looks: Arc::default(),
             news: Arc::default(),
+            barred: Arc::default(),
         }
     }
 
@@ -141,9 +148,25 @@ impl Demise {
         self.route.is_unreachable(member, self.election_timeout * UNREACHABLE_TIMEOUTS)
     }
 
+    /// Another member, too, takes this leader for gone.
+    fn bar_if_unreachable(&self, leader: &Vote) {
+        let id = leader.leader_id.voted_for;
+        if self.is_unreachable(id) {
+            *self.barred.lock() = Some((id, clock::now()));
+        }
+    }
+
+    /// Whether a candidate has just been replaced as unreachable, and still is.
+    pub(crate) fn is_barred(&self, candidate: u64) -> bool {
+        let (barred, limit) = (*self.barred.lock(), self.election_timeout * BARRED_TIMEOUTS);
+        barred.is_some_and(|(id, at)| id == candidate && at.elapsed() < limit)
+            && self.is_unreachable(candidate)
+    }
+
     /// Answers another member: whether the leader of that vote is gone, and how far the log goes
     /// here.
     pub(crate) async fn answer(&self, leader: &Vote) -> pb::GoneResponse {
+        self.bar_if_unreachable(leader);
         let gone = self.look(leader).await == Sight::Gone;
         // Whoever asks may leave it to this member to ask for votes.
         if gone && !self.looks.load(Ordering::Relaxed) {
@@ -190,6 +213,9 @@ impl Demise {
         let quorum = joint
             .iter()
             .all(|voters| voters.iter().filter(|id| agrees(id)).count() * 2 > voters.len());
+        if quorum {
+            self.bar_if_unreachable(&leader);
+        }
         // The one whose log is the longest asks for votes, so that they do not split.
         if !quorum || agreeing.iter().any(|other| *other > (mine, own)) {
             return Round::Again;

@@ -19,7 +19,7 @@ use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::snapshot_part::Part;
-use openraft::raft::AppendError;
+use openraft::raft::{AppendError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, Snapshot};
 use prometheus::IntCounter;
@@ -39,7 +39,7 @@ use super::wire::{self, Malformed};
 use crate::condition::Stall;
 use crate::consensus::election::Precedence;
 use crate::consensus::types::{SnapshotMeta, decode};
-use crate::consensus::{Applier, Awaited, LogStore, Raft, Rollbacks};
+use crate::consensus::{Applier, Awaited, LogStore, Raft, Rollbacks, TypeConfig};
 use crate::demise::Demise;
 use crate::error::Error;
 use crate::fatal::Fatal;
@@ -158,6 +158,18 @@ impl PeerPort {
         }
     }
 
+    fn admit_candidate(
+        &self,
+        candidate: u64,
+        asked: &VoteRequest<TypeConfig>,
+    ) -> Result<(), Status> {
+        check_vote(&asked.vote, candidate)?;
+        if self.0.parts.demise.is_barred(candidate) {
+            return Err(Status::failed_precondition("the candidate accepts no connections"));
+        }
+        self.0.parts.rollbacks.admit_candidate(asked.last_log_id)
+    }
+
     /// A member that is being repaired passes through old memberships, which say nothing of today.
     async fn knows(&self, sender: u64) -> bool {
         !self.0.parts.rollbacks.is_whole(&self.0.parts.log) || self.0.vouchers.know(sender).await
@@ -257,8 +269,7 @@ impl Peer for PeerPort {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let candidate = sender(&request)?;
         let asked = wire::to_vote_request(request.into_inner(), self.0.parts.log.vote()?)?;
-        check_vote(&asked.vote, candidate)?;
-        self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
+        self.admit_candidate(candidate, &asked)?;
         let term = asked.vote.leader_id.term;
         let before = self.0.parts.log.last_before(term);
         let mut answer = self.0.raft.vote(asked).await.map_err(stopped)?;
@@ -278,8 +289,7 @@ impl Peer for PeerPort {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let candidate = sender(&request)?;
         let asked = wire::to_vote_request(request.into_inner(), None)?;
-        check_vote(&asked.vote, candidate)?;
-        self.0.parts.rollbacks.admit_candidate(asked.last_log_id)?;
+        self.admit_candidate(candidate, &asked)?;
         let (term, rank) = (asked.vote.leader_id.term, (asked.last_log_id, candidate));
         // A damaged member asks so what it may have lost, which one that has lost some cannot tell.
         if term == 0 && !self.0.parts.rollbacks.is_whole(&self.0.parts.log) {
