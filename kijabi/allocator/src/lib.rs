@@ -4,8 +4,6 @@
 //! that thread next needs room, so after a burst idle threads hold pages in which nothing is used.
 //! No option of mimalloc's changes that: its own regular look counts allocations, not time.
 
-mod recent;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,84 +11,54 @@ use std::time::Duration;
 use kijabi_common::clock::{self, Instant};
 pub use mimalloc::MiMalloc;
 
-use self::recent::Class;
+/// Larger blocks come from the C library, which joins them when they are freed. Most are buffers that
+/// last a moment, and mimalloc would keep pages for each of their sizes in each thread.
+const SMALL_BYTES_MAX: usize = 8 << 10;
 
-/// mimalloc aligns a block of at least this size to it.
-const NATURAL_ALIGNMENT: usize = 16;
-
-/// mimalloc behind each thread's recently freed blocks, and the C library for large blocks.
+/// mimalloc for small blocks, and the C library for large ones.
 #[derive(Debug)]
 pub struct Allocator;
 
-/// Declared here, so that its entry points are optimised for speed while the program's own crate is not.
 #[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// Where a block comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Recent(Class),
-    /// mimalloc would keep pages for each of many sizes and each thread, although most large blocks
-    /// are buffers that last a moment. The C library joins them when they are freed.
-    System,
-    Aligned,
+fn is_small(size: usize) -> bool {
+    size <= SMALL_BYTES_MAX
 }
 
-impl Source {
-    #[inline]
-    fn of(size: usize, alignment: usize) -> Self {
-        if alignment > NATURAL_ALIGNMENT {
-            Self::Aligned
-        } else if size <= recent::BLOCK_BYTES_MAX {
-            Self::Recent(Class::of(size))
-        } else {
-            Self::System
-        }
-    }
-}
-
-#[allow(unsafe_code, reason = "a block's layout tells where it came from")]
+#[allow(unsafe_code, reason = "a block's size tells where it came from")]
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match Source::of(layout.size(), layout.align()) {
-            Source::Recent(class) => recent::take(class),
-            Source::System => unsafe { System.alloc(layout) },
-            Source::Aligned => unsafe { MiMalloc.alloc(layout) },
+        unsafe {
+            if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) }
         }
     }
 
-    #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match Source::of(layout.size(), layout.align()) {
-            Source::Recent(class) => {
-                let block = recent::take(class);
-                if !block.is_null() {
-                    unsafe { block.write_bytes(0, layout.size()) };
-                }
-                block
+        unsafe {
+            if is_small(layout.size()) {
+                MiMalloc.alloc_zeroed(layout)
+            } else {
+                System.alloc_zeroed(layout)
             }
-            Source::System => unsafe { System.alloc_zeroed(layout) },
-            Source::Aligned => unsafe { MiMalloc.alloc_zeroed(layout) },
         }
     }
 
-    #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        match Source::of(layout.size(), layout.align()) {
-            Source::Recent(class) => unsafe { recent::put(block, class) },
-            Source::System => unsafe { System.dealloc(block, layout) },
-            Source::Aligned => unsafe { MiMalloc.dealloc(block, layout) },
+        unsafe {
+            if is_small(layout.size()) {
+                MiMalloc.dealloc(block, layout);
+            } else {
+                System.dealloc(block, layout);
+            }
         }
     }
 
-    #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match (Source::of(layout.size(), layout.align()), Source::of(size, layout.align())) {
-            (Source::System, Source::System) => unsafe { System.realloc(block, layout, size) },
-            (Source::Aligned, _) => unsafe { MiMalloc.realloc(block, layout, size) },
-            (from, to) if from == to => block,
+        match (is_small(layout.size()), is_small(size)) {
+            (true, true) => unsafe { MiMalloc.realloc(block, layout, size) },
+            (false, false) => unsafe { System.realloc(block, layout, size) },
             _ => unsafe {
                 let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
                 if !moved.is_null() {
@@ -103,17 +71,13 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Lets this thread keep the blocks that it has freed last. It must call [`stop_keeping`] before it ends.
-pub fn keep_recent() {
-    if !recent::is_on() {
-        recent::reset(true);
-    }
-}
+/// Does nothing.
+#[deprecated(note = "threads keep no blocks beside mimalloc's")]
+pub fn keep_recent() {}
 
-/// Frees the blocks that this thread has kept, and keeps no more.
-pub fn stop_keeping() {
-    recent::reset(false);
-}
+/// Does nothing.
+#[deprecated(note = "threads keep no blocks beside mimalloc's")]
+pub fn stop_keeping() {}
 
 /// Time between two looks of a thread, at least.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -130,7 +94,6 @@ pub fn give_back() {
         return;
     }
     LAST.set(Some(now));
-    recent::reset(recent::is_on());
     #[allow(unsafe_code, reason = "a C function that may be called at any time, by any thread")]
     unsafe {
         libmimalloc_sys::mi_collect(true);
@@ -194,7 +157,6 @@ mod tests {
     #[test]
     #[allow(unsafe_code, reason = "it calls the allocator")]
     fn a_block_keeps_its_bytes_at_every_size_and_a_reused_one_is_zeroed() {
-        keep_recent();
         let layout = |size| Layout::from_size_align(size, 1).unwrap();
         let sizes = [1, 16, 17, 129, 160, 5_000, 8_192, 8_193, 300_000];
         for (from, to) in sizes.into_iter().flat_map(|from| sizes.map(|to| (from, to))) {
@@ -204,20 +166,20 @@ mod tests {
                 block.write_bytes(7, from);
                 let block = Allocator.realloc(block, layout(from), to);
                 let is_small = libmimalloc_sys::mi_is_in_heap_region(block.cast());
-                assert_eq!(is_small, to <= recent::BLOCK_BYTES_MAX);
+                assert_eq!(is_small, to <= SMALL_BYTES_MAX);
                 assert!(!is_small || libmimalloc_sys::mi_usable_size(block.cast()) >= to);
                 let kept = std::slice::from_raw_parts(block, from.min(to));
                 assert!(kept.iter().all(|byte| *byte == 7), "{from} to {to}");
                 Allocator.dealloc(block, layout(to));
             }
         }
-        stop_keeping();
     }
 
     #[test]
     #[allow(unsafe_code, reason = "it calls the allocator")]
     fn blocks_are_aligned_as_asked() {
-        for (size, shift) in (1..600).flat_map(|size| (0..8).map(move |shift| (size, shift))) {
+        let sizes = (1..600).chain([SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1]);
+        for (size, shift) in sizes.flat_map(|size| (0..8).map(move |shift| (size, shift))) {
             let layout = Layout::from_size_align(size, 1 << shift).unwrap();
             let blocks = [(); 3].map(|()| unsafe { Allocator.alloc(layout) });
             for block in blocks {

@@ -46,9 +46,6 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .on_thread_park(kijabi_allocator::give_back)
-        // Only workers park: the many threads for blocking calls keep nothing.
-        .on_thread_unpark(kijabi_allocator::keep_recent)
-        .on_thread_stop(kijabi_allocator::stop_keeping)
         .build()
         .context("cannot start the async runtime")?;
     let result = runtime.block_on(async {
