@@ -10,10 +10,7 @@ use rocksdb::DBPinnableSlice;
 use crate::database::{below, in_order};
 use crate::keys::Key;
 use crate::latest::Latest;
-use crate::limits::{
-    CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE,
-    RECORD_EDITS_BYTES_MAX,
-};
+use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
 use crate::pending::Pending;
 use crate::stored::{Extent, FORMAT, Head, Indexed, Record, Usage};
 use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, keys};
@@ -280,7 +277,7 @@ impl Batch<'_> {
         if state.is_empty() {
             return Ok(Vec::new());
         }
-        self.history.content.seal(id, delta::of_edits(base, state, RECORD_EDITS_BYTES_MAX))
+        self.history.content.seal(id, delta::make(base, state))
     }
 
     /// Adds a record after all of its namespace; returns where, and its size.

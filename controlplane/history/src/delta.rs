@@ -6,8 +6,8 @@
 use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 use prost::encoding::{decode_varint, encode_varint};
 
+use crate::Error;
 use crate::limits::VALUE_BYTES_MAX;
-use crate::{Error, edits};
 
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -25,18 +25,6 @@ pub fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
         encode_varint(packed.len() as u64, &mut delta);
         delta.extend(packed);
     }
-    delta
-}
-
-/// The same, and much faster if a few edits of at most `bytes_max` bytes together make `state`.
-pub(crate) fn of_edits(base: &[u8], state: &[u8], bytes_max: usize) -> Vec<u8> {
-    let is_one_piece = (1..=PIECE_BYTES).contains(&state.len());
-    let packed = is_one_piece.then(|| edits::block(around(base, 0), state, bytes_max));
-    let Some(mut delta) = packed.flatten() else { return make(base, state) };
-    let packed_bytes = delta.len();
-    encode_varint(state.len() as u64, &mut delta);
-    encode_varint(packed_bytes as u64, &mut delta);
-    delta.rotate_left(packed_bytes);
     delta
 }
 
@@ -77,6 +65,13 @@ mod tests {
         assert_eq!(apply(&base, &delta).unwrap(), state);
     }
 
+    #[test]
+    fn a_difference_from_the_block_writer_of_version_0_1_is_read() {
+        let base: Vec<u8> = (0..100).collect();
+        let delta = [93, 17, 15, 100, 0, 21, 63, 110, 101, 119, 93, 0, 26, 80, 95, 96, 97, 98, 99];
+        assert_eq!(apply(&base, &delta).unwrap(), [&base[..40], b"new", &base[50..]].concat());
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
@@ -88,7 +83,7 @@ mod tests {
         fn an_edit_comes_back_at_every_size(base in vec(any::<u8>(), 0..40_000), at: Index, end: Index) {
             let mut state = base[..end.index(base.len() + 1)].to_vec();
             state.insert(at.index(state.len() + 1), 7);
-            prop_assert_eq!(apply(&base, &of_edits(&base, &state, 128)).unwrap(), state);
+            prop_assert_eq!(apply(&base, &make(&base, &state)).unwrap(), state);
         }
 
         #[test]

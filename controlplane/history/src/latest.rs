@@ -3,7 +3,7 @@
 //! Most changes are small. Writing the whole state for each would fill the write buffers, and every
 //! flush and compaction would compress it again.
 
-use crate::limits::{TAIL_EDITS_SHARE, TAIL_SHARE};
+use crate::limits::TAIL_SHARE;
 use crate::stored::Head;
 use crate::{Batch, Error, History, ObjectId, delta};
 
@@ -31,8 +31,7 @@ impl Latest {
     /// The tail that leads to `state`, unless the whole state is to be written.
     pub(crate) fn tail_to(&self, state: &[u8]) -> Option<Vec<u8>> {
         let base = self.base.as_ref().unwrap_or(&self.head.object);
-        let edits_bytes_max = state.len() / TAIL_EDITS_SHARE;
-        let tail = self.is_plain.then(|| delta::of_edits(base, state, edits_bytes_max))?;
+        let tail = self.is_plain.then(|| delta::make(base, state))?;
         (tail.len() < state.len() / TAIL_SHARE).then_some(tail)
     }
 }

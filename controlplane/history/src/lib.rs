@@ -9,7 +9,6 @@ mod changes;
 mod database;
 pub mod delta;
 mod dump;
-mod edits;
 mod expire;
 mod keys;
 mod latest;

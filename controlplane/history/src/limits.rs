@@ -4,9 +4,11 @@
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
-/// The largest difference of a record that is kept as edits; a larger one is compressed.
+#[doc(hidden)]
+#[deprecated(note = "every difference is compressed")]
 pub const RECORD_EDITS_BYTES_MAX: usize = 128;
-/// The same for a tail, as a part of its state: the next change replaces it.
+#[doc(hidden)]
+#[deprecated(note = "every difference is compressed")]
 pub const TAIL_EDITS_SHARE: usize = 4;
 /// One object may use this part of the budget in a burst; then its changes are merged.
 pub const OBJECT_SHARE: u64 = 64;
