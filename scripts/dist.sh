@@ -3,6 +3,7 @@
 # a .tar.gz, a Debian package and a container image of one static program, the script that installs
 # the .tar.gz, and their checksums.
 # The same commit gives the same files. With KIJABI_BINARY=FILE that program is packed, and none built.
+# With KIJABI_PGO=1 the build is profile-guided, and differs each time: docs/design/building.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -21,7 +22,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 fail() { echo "make dist: $1" >&2; exit 1; }
 
-# Builds the static program and sets `program`.
+# Builds the static program, with the arguments as further flags for rustc, and sets `program`.
 build() {
     scripts/install.sh build
     source scripts/env.sh
@@ -34,14 +35,30 @@ build() {
     # Paths of this machine are nobody's business, and would make each machine's build another one.
     crates="${CARGO_HOME:-$HOME/.cargo}/registry/src"
     export CFLAGS="-ffile-prefix-map=$crates=crates" CXXFLAGS="-ffile-prefix-map=$crates=crates"
-    # With --target, build scripts and macros are built as ever.
-    # These flags add to those of .cargo/config.toml, which RUSTFLAGS would replace.
-    flags="-C target-feature=+crt-static --remap-path-prefix=$crates=crates --remap-path-prefix=$PWD=kijabi"
+    flags=(-Ctarget-feature=+crt-static "--remap-path-prefix=$crates=crates" "--remap-path-prefix=$PWD=kijabi" "$@")
+    # With partial RELRO rustc calls other crates directly; `-z now` makes the linked program full RELRO.
+    [ "$arch" != amd64 ] || flags+=(-Crelro-level=partial "-Clink-arg=-Wl,-z,now")
+    # With --target, build scripts and macros are built without these flags.
     ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
-        env -u RUSTFLAGS cargo build --config "target.$host.rustflags='$flags'" \
-        --profile "$profile" --locked --target "$host" -p kijabi
+        CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \
+        cargo build --profile "$profile" --locked --target "$host" -p kijabi
     program="$CARGO_TARGET_DIR/$host/$profile/kijabi"
     if readelf --dynamic "$program" | grep NEEDED; then fail "$program needs shared libraries"; fi
+}
+
+# Builds a program that counts its branches, runs the loads of train.sh, and builds again by the counts.
+build_with_pgo() {
+    local llvm profdata=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
+    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    [ "$(id -u)" -eq 0 ] || fail "KIJABI_PGO needs root: its loads run containers"
+    [[ $("$profdata" merge --version 2>&1) == *"version $llvm."* ]] ||
+        fail "KIJABI_PGO needs llvm-profdata $llvm: run 'rustup component add llvm-tools', or set LLVM_PROFDATA"
+    # Loads kill their servers, so the counters are mapped to a file (%c) rather than written at exit.
+    # Such a file has no room for value profiles.
+    build "-Cprofile-generate=$work/counts" -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp
+    LLVM_PROFILE_FILE="$work/counts/%m%c.profraw" scripts/train.sh "$program"
+    "$profdata" merge --output "$work/kijabi.profdata" "$work"/counts/*.profraw
+    build "-Cprofile-use=$work/kijabi.profdata" -Cllvm-args=-disable-vp
 }
 
 # The licences of all crates: first a list, then the texts.
@@ -55,7 +72,13 @@ licences() {
         sort | xargs -d '\n' tail -v -n +1 | sed "/^==> /{$crate;s, <==\$,,;s,^,\n==== ,}"
 }
 
-if [ -n "${KIJABI_BINARY:-}" ]; then program=$KIJABI_BINARY; else build; fi
+case ${KIJABI_PGO:-0},${KIJABI_BINARY:-} in
+    0,) build ;;
+    1,) build_with_pgo ;;
+    0,*) program=$KIJABI_BINARY ;;
+    1,*) fail "KIJABI_PGO builds the program, so it excludes KIJABI_BINARY" ;;
+    *) fail "KIJABI_PGO must be 0 or 1" ;;
+esac
 [ "$("$program" --version)" = "kijabi $version" ] || fail "$program is not version $version"
 
 # The tree below /usr.
@@ -70,7 +93,7 @@ complete bash bash-completion/completions/kijabi
 complete zsh zsh/vendor-completions/_kijabi
 complete fish fish/vendor_completions.d/kijabi.fish
 mkdir -p "$doc"
-cp -R ./*.md LICENSE docs examples packaging/debian/copyright "$doc/"
+cp -R ./*.md LICENSE NOTICE docs examples packaging/debian/copyright "$doc/"
 licences | xz >"$doc/third-party-licences.txt.xz"
 chmod -R u=rwX,go=rX "$work/package"
 

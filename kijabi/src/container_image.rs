@@ -74,6 +74,12 @@ pub(crate) fn write(args: &cli::ContainerImage) -> anyhow::Result<()> {
         ..Spec::default()
     };
     spec.files.extend(["etc/ssl", "etc/ssl/certs", "usr/share"].map(|it| File::folder(it, 0o755)));
+    spec.files.extend([
+        File::folder("usr/share/doc", 0o755),
+        File::folder("usr/share/doc/kijabi", 0o755),
+        File::new("usr/share/doc/kijabi/LICENSE", 0o644, include_str!("../../LICENSE")),
+        File::new("usr/share/doc/kijabi/NOTICE", 0o644, include_str!("../../NOTICE")),
+    ]);
     let bundle = std::fs::read(CA_BUNDLE)
         .with_context(|| format!("cannot read {CA_BUNDLE} (Debian package ca-certificates)"))?;
     spec.files.push(File::new(&CA_BUNDLE[1..], 0o644, bundle));

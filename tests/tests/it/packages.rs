@@ -8,6 +8,8 @@ use std::process::Command;
 
 use kijabi_tests::process;
 
+const NOTICE: &str = "usr/share/doc/kijabi/NOTICE";
+
 /// Packs the program under test. A script stands for it, because without optimisation it is so large
 /// that packing it would take longer than all the rest.
 fn make_packages(folder: &Path, out: &Path) {
@@ -90,6 +92,7 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
         "usr/share/zsh/vendor-completions/_kijabi",
         "usr/share/fish/vendor_completions.d/kijabi.fish",
         "usr/share/doc/kijabi/docs/install.md",
+        NOTICE,
         completion,
     ] {
         assert!(machine.has(path), "{path}");
@@ -123,7 +126,8 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     let mut tar = Command::new("sh");
     tar.args(["-c", list, "sh"]).arg(image).current_dir(folder.path());
     let files = process::succeed(&mut tar);
-    for wanted in ["usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC"]
+    for wanted in
+        ["usr/bin/kijabi", "etc/ssl/certs/ca-certificates.crt", "usr/share/zoneinfo/UTC", NOTICE]
     {
         assert!(files.lines().any(|file| file == wanted), "{wanted}");
     }
@@ -136,6 +140,7 @@ fn check_install_script(out: &Path, prefix: &Path) {
     script.arg(&archive).args(["join", "--help"]).env("KIJABI_PREFIX", prefix);
     assert!(process::succeed(&mut script).contains("--discovery-token"));
     assert!(prefix.join("share/man/man1/kijabi-init.1.gz").exists());
+    assert!(prefix.join("share/doc/kijabi/NOTICE").exists());
     fs::write(&archive, "damaged").expect("damage the archive");
     let said = process::run(&mut script).stderr;
     assert!(String::from_utf8_lossy(&said).contains("does not match"));
