@@ -20,7 +20,7 @@ statefulset-claims-wait-for-a-blocked-shrink statefulset-labels-edited statefuls
 daemonset-tolerates-value daemonset-update-surge daemonset-update-on-a-tainted-node-surge
 daemonset-adopts-unbound daemonset-pods-tolerations
 job-pods-per-index job-index-with-failure-policy job-success-policy-some-of job-suspended-indexed
-job-pod-deleted-failed job-fails-with-slow-pods-exits-with-0 job-ttl-of-zero
+job-pod-deleted-failed job-fails-with-slow-pods-exits-with-0 job-ttl-of-zero job-backoff-limit-of-0
 """.split()
 NAMES = list(SCENARIOS) if os.environ.get("KIJABI_CORPUS") == "all" else SAMPLE
 

@@ -44,6 +44,11 @@ def test_rollout(api, kubectl, kind):
         "4",
     ]
     assert "busybox:1" in kubectl(f"describe {target}")
+    if kind == "statefulset":
+        kubectl(f"scale {target} --replicas=2")
+        wait_pods(api, "web", 2)
+    kubectl(f"delete {target}")
+    eventually(lambda: not api.pods.list() and not api.controllerrevisions.list())
 
 
 def test_scale_and_cordon(api, kubectl):
@@ -115,6 +120,8 @@ def test_jobs(api, version):
         assert "@yearly" in kubectl("describe cronjob yearly")
     kubectl("wait job/once --for=condition=Complete --timeout=2m")
     assert "1 Succeeded" in kubectl("describe job once")
+    kubectl("delete job once" if version == "1.20" else "delete cronjob yearly")
+    eventually(lambda: not api.jobs.list() and not api.pods.list())
 
 
 @pytest.fixture(scope="module")

@@ -46,4 +46,3 @@ mod streams;
 mod takeover;
 mod testing_manual;
 mod walkthrough;
-mod workloads;

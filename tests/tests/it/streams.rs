@@ -1,4 +1,5 @@
-//! Ways into a pod with stock clients: exec, attach, cp, port-forward, proxy, on a real container.
+//! Ways into a pod with stock clients: exec, cp, port-forward, proxy, on a real container.
+//! Attach and terminals are in `tests/cluster/node/test_streams.py`.
 
 use std::fs;
 use std::io::Write as _;
@@ -10,7 +11,7 @@ use kijabi_tests::kubectl::{Kubectl, VERSIONS};
 use kijabi_tests::poll;
 use kijabi_tests::process::{self, Program};
 
-/// Has the usual programs, serves a page, and repeats what it is told.
+/// Has the usual programs and serves a page, once it is ready.
 const POD: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -20,7 +21,7 @@ spec:
   containers:
   - name: c
     image: localhost/echo-hname:v1
-    stdin: true
+    readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1, timeoutSeconds: 30}
     ports: [{containerPort: 80}]
     command: [/bin/busybox, sh, -c]
     args:
@@ -28,7 +29,6 @@ spec:
       /bin/busybox --install -s /bin
       echo '<a href="/x">x</a>' > /www/index.html
       httpd -p 80 -h /www
-      while read -r line; do echo "heard $line"; done
       exec sleep 1000
 "#;
 /// More than all buffers on the way hold.
@@ -61,11 +61,9 @@ fn kubectl_gets_into_a_pod() {
     for version in VERSIONS {
         let kubectl = cluster.kubectl(version);
         commands_run(&kubectl);
-        terminals_have_a_size(&kubectl);
         files_arrive_whole(&cluster, &kubectl);
         ports_are_forwarded(&cluster, &kubectl, version);
     }
-    processes_are_attached_to(&kubectl);
     pages_lead_through_the_api_server(&kubectl);
     pods_are_looked_into(&kubectl);
 }
@@ -80,23 +78,6 @@ fn commands_run(kubectl: &Kubectl) {
     assert!(kubectl.fails("exec p -- /none").contains("/none"), "the runtime says why");
     let refused = kubectl.fails("exec p -c x -- ls");
     assert!(refused.contains("container x is not valid for pod p"), "{refused}");
-}
-
-fn terminals_have_a_size(kubectl: &Kubectl) {
-    let mut command = kubectl.command();
-    command.args(["exec", "-it", "p", "--", "sh", "-c", "'until stty size | grep 33; do :; done'"]);
-    let line: Vec<_> = std::iter::once(command.get_program())
-        .chain(command.get_args())
-        .map(|one| one.to_string_lossy().into_owned())
-        .collect();
-    let script = format!("stty rows 33 cols 101; {}", line.join(" "));
-    let mut terminal = Command::new("script");
-    terminal
-        .args(["-qec", &script, "/dev/null"])
-        .envs(command.get_envs().filter_map(|(k, v)| Some((k, v?))));
-    let output = process::run(&mut terminal);
-    let out = String::from_utf8_lossy(&output.stdout);
-    assert!(out.contains("33 101\r\n"), "{out}");
 }
 
 fn files_arrive_whole(cluster: &Cluster, kubectl: &Kubectl) {
@@ -130,18 +111,6 @@ fn ports_are_forwarded(cluster: &Cluster, kubectl: &Kubectl, version: &str) {
         assert_eq!(page, "<a href=\"/x\">x</a>\n");
     }
     program.kill();
-}
-
-fn processes_are_attached_to(kubectl: &Kubectl) {
-    let mut command = kubectl.command();
-    command.args(["attach", "-i", "p"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    stdin.write_all(b"hello\n").unwrap();
-    kubectl.until(20, "logs p", |out| out.contains("heard hello"));
-    drop(stdin);
-    child.kill().unwrap();
-    child.wait().unwrap();
 }
 
 /// `kubectl debug`, with a container more and with a copy.
