@@ -27,7 +27,7 @@ pub struct Options {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until its API server is ready.
+    /// Starts a cluster and waits until its API server is ready and admits pods.
     ///
     /// # Panics
     /// If it does not come up.
@@ -40,6 +40,7 @@ impl Cluster {
         arguments.extend(options.arguments.iter().cloned());
         let mut cluster = Self { folder, program: None, arguments };
         cluster.resume();
+        cluster.kubectl("1.36").until(60, "get serviceaccount default", |_| true);
         cluster
     }
 

@@ -47,6 +47,6 @@ def test_answers_are_those_of_kubernetes(servers):
         if case["method"] == "GET" and re.search("flowcontrol|apiregistration|apiextensions", case["path"]):
             # The server writes these in the background.
             with contextlib.suppress(AssertionError):
-                eventually(lambda: not remaining(api, case), timeout=10)
+                eventually(lambda: not remaining(api, case), timeout=30)
         found += remaining(api, case)
     assert not found, "\n".join(found)

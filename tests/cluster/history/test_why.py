@@ -110,7 +110,9 @@ def test_without_a_history_trace_works_and_the_others_say_so(hollow, sh):
 
 def test_real_containers(api, sh):
     hungry = container("sleep 1; exec tail /dev/zero", resources={"limits": {"memory": "16Mi"}})
-    unready = container(readinessProbe={"exec": {"command": ["sh", "-c", "echo cold; false"]}})
+    unready = container(
+        readinessProbe={"exec": {"command": ["sh", "-c", "echo cold; false"]}, "timeoutSeconds": 30}
+    )
     for manifest in [
         pod("crashing", container(r"printf 'no \033[2Jdatabase\n'; exit 3")),
         pod("hungry", hungry),

@@ -123,8 +123,10 @@ fn apply_and_wait(kubectl: &Kubectl, version: &str) {
     }
     let waited = kubectl.ok("wait --for=condition=Available deployment/echo-hname --timeout=60s");
     assert_eq!(waited, "deployment.apps/echo-hname condition met\n");
-    kubectl
-        .until(30, "get pods -l app=nginx --no-headers", |out| out.matches("Running").count() == 3);
+    // The pod that the patch took away may still be terminating.
+    kubectl.until(60, "get pods -l app=nginx --no-headers", |out| {
+        out.matches("Running").count() == 3 && out.lines().count() == 3
+    });
     kubectl.ok("label pods -l app=nginx seen=yes");
     assert_eq!(kubectl.ok("get pods -l seen=yes,app=nginx -o name").lines().count(), 3);
     kubectl.ok("annotate deployment echo-hname note=kept --overwrite");

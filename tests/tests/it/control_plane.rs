@@ -21,7 +21,7 @@ fn a_program_in_a_pod_reaches_the_api_by_its_service() {
     let endpoint = kubectl.until(30, endpoint, |out| out.len() > 1);
     let slice =
         "get endpointslices kubernetes -o jsonpath={.endpoints[0].addresses[0]}:{.ports[0].port}";
-    assert_eq!(kubectl.ok(slice), endpoint);
+    kubectl.until(30, slice, |out| out == endpoint);
 
     let pod = format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: asks\nspec:\n  restartPolicy: Never\n  containers:\n  - name: c\n    image: localhost/echo-hname:v1\n    command: [/clients/kubectl-1.36, auth, whoami, -o, 'jsonpath={{.status.userInfo.username}}']\n    volumeMounts:\n    - {{name: clients, mountPath: /clients, readOnly: true}}\n  volumes:\n  - name: clients\n    hostPath: {{path: '{}'}}\n",

@@ -36,9 +36,10 @@ pub(super) fn machines_get_a_newer_version_one_by_one(trial: &mut Trial<'_>) {
         assert_eq!((noticed.relists, noticed.out_of_order), (0, 0), "upgrade of {machine}");
     }
     let versions = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
-    let versions = lab.kubectl("m-k8s", versions).unwrap();
     let [old, new] = VERSIONS;
-    assert_eq!(versions, format!("{new} {new} {new} {old} {old}"), "workers come last");
+    // A node is still Ready from before its restart when its new agent has yet to report.
+    let wanted = format!("{new} {new} {new} {old} {old}");
+    until("new masters and old workers", || lab.kubectl("m-k8s", versions), |it| it == wanted);
 }
 
 /// The newer version configures containerd differently, and so restarts it.

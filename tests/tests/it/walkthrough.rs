@@ -193,12 +193,10 @@ fn create_and_apply(walk: &Walk) {
         )
     );
     let pods = walk.wait_for_running("echo-hname-", 3);
-    let answer = process::succeed(Command::new("curl").args([
-        "--silent",
-        "--max-time",
-        "3",
-        &format!("http://{}/", walk.ip(&pods[0][0])),
-    ]));
+    let ip = walk.ip(&pods[0][0]);
+    // A container runs before its server listens.
+    assert_eq!(server_header(&ip), "echo/1");
+    let answer = process::succeed(Command::new("curl").args(["-sS", "--max-time", "60", &ip]));
     assert_eq!(answer.trim(), pods[0][0], "a pod's host name is its name");
     walk.file("echo-hname.yaml", &manifest("echo-hname", "sysnet4admin/echo-hname", 6));
     let applied = kubectl.run(&format!("apply -f {file}"));
@@ -264,12 +262,15 @@ fn rollouts(walk: &Walk) {
         1,
         "{phases}"
     );
-    let described = kubectl.ok("describe deployment rollout-nginx");
-    let section =
-        |name: &str| described.lines().find(|line| line.starts_with(name)).unwrap_or("").to_owned();
-    assert!(section("OldReplicaSets:").contains("(3/3 replicas created)"), "{described}");
-    assert!(section("NewReplicaSet:").contains("(1/1 replicas created)"), "{described}");
-    assert!(described.contains("ScalingReplicaSet"), "{described}");
+    // The replica sets' statuses and the event follow the pods.
+    kubectl.until(60, "describe deployment rollout-nginx", |described| {
+        let has = |name: &str, text: &str| {
+            described.lines().any(|line| line.starts_with(name) && line.contains(text))
+        };
+        has("OldReplicaSets:", "(3/3 replicas created)")
+            && has("NewReplicaSet:", "(1/1 replicas created)")
+            && described.contains("ScalingReplicaSet")
+    });
 
     let undone = kubectl.ok("rollout undo deployment rollout-nginx");
     assert_eq!(undone, "deployment.apps/rollout-nginx rolled back\n");

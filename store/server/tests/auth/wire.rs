@@ -11,6 +11,9 @@ use tonic::{Request, Status};
 
 /// How long the first answer of a stream may take; some wait for what never comes.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
+/// The calls that may do so. All others are waited for, because silence counts as being let in.
+const WAITING: [&str; 4] = ["/Watch", "/Lock", "/Campaign", "/Observe"];
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Messages as bytes.
 #[derive(Clone, Copy, Default)]
@@ -84,7 +87,10 @@ impl Wire {
             let mut answers = grpc.streaming(request, path, Raw).await?.into_inner();
             answers.message().await
         };
-        tokio::time::timeout(FIRST_ANSWER, asking).await.unwrap_or(Ok(None))
+        if WAITING.iter().any(|call| path.ends_with(call)) {
+            return tokio::time::timeout(FIRST_ANSWER, asking).await.unwrap_or(Ok(None));
+        }
+        tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{path}: no answer"))
     }
 
     /// The answer to a unary call that must succeed.

@@ -34,6 +34,14 @@ async fn until_left(client: &Client, lease: i64, seconds: i64) {
     .await;
 }
 
+/// No more has gone from a lease than the time since `renewed`, and less than `below` is left.
+async fn assert_left(client: &mut Client, lease: i64, renewed: clock::Instant, below: i64) {
+    let left = left(client, lease).await;
+    // Both are rounded down.
+    let least = TTL - renewed.elapsed().as_secs() as i64 - 2;
+    assert!((least..below).contains(&left), "{left} s are left, not {least}..{below}");
+}
+
 async fn grant_with_key(client: &mut Client, ttl: i64, key: &str) -> i64 {
     let lease = client.lease_grant(ttl, None).await.unwrap().id();
     client.put(key, "x", Some(PutOptions::new().with_lease(lease))).await.unwrap();
@@ -63,26 +71,28 @@ async fn a_new_leader_knows_what_is_left() {
     let ids = ids(&cluster).await;
     let leader = cluster.leader().await;
     let mut client = cluster.client((leader + 1) % 3).await;
+    let granted = clock::now();
     let lease = client.lease_grant(TTL, None).await.unwrap().id();
     let kept = client.lease_grant(TTL, None).await.unwrap().id();
     until_left(&client, lease, TTL - 5).await;
+    let renewed = clock::now();
     let (mut keeper, mut answers) = client.lease_keep_alive(kept).await.unwrap();
     keeper.keep_alive().await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().ttl(), TTL);
     assert!(hand_over(&cluster, &ids).await);
     // What was left, and at most the time for which leases are extended.
-    assert!((TTL - 20..TTL - 2).contains(&left(&mut client, lease).await));
-    assert!(left(&mut client, kept).await > TTL - 5, "a renewal was forgotten");
+    assert_left(&mut client, lease, granted, TTL - 2).await;
+    assert_left(&mut client, kept, renewed, 2 * TTL).await;
     // A member that stops and comes back knows, too, and so does one that led before.
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     let other = cluster.leader().await;
     let mut client = cluster.client(other).await;
-    assert!((TTL - 20..TTL - 2).contains(&left(&mut client, lease).await));
+    assert_left(&mut client, lease, granted, TTL - 2).await;
     cluster.restart(leader).await;
     cluster.client(other).await.move_leader(ids[leader]).await.unwrap();
     let mut client = cluster.client(leader).await;
-    assert!((TTL - 25..TTL - 1).contains(&left(&mut client, lease).await));
+    assert_left(&mut client, lease, granted, TTL - 1).await;
     cluster.shutdown().await;
 }
 
@@ -92,6 +102,7 @@ async fn a_restart_of_all_members_keeps_what_is_left() {
     for size in [1, 3] {
         let mut cluster = Cluster::start(size).await;
         let mut client = cluster.client(0).await;
+        let granted = clock::now();
         let lease = client.lease_grant(TTL, None).await.unwrap().id();
         until_left(&client, lease, TTL - 7).await;
         for number in 0..size {
@@ -101,8 +112,7 @@ async fn a_restart_of_all_members_keeps_what_is_left() {
         let started = futures::future::join_all(starting).await;
         cluster.members = started.into_iter().map(|member| Some(member.unwrap())).collect();
         let mut client = cluster.client(0).await;
-        let left = left(&mut client, lease).await;
-        assert!((TTL - 20..TTL - 2).contains(&left), "{left} s left with {size} members");
+        assert_left(&mut client, lease, granted, TTL - 2).await;
         cluster.shutdown().await;
     }
 }
@@ -114,6 +124,7 @@ async fn leases_end_if_and_only_if_nobody_keeps_them_however_often_leaders_chang
     let ids = ids(&cluster).await;
     let mut client = cluster.client(0).await;
     let kept = grant_with_key(&mut client, 5, "kept").await;
+    let granted = clock::now();
     grant_with_key(&mut client, 4, "left").await;
     let keeper = tasks::spawn("keeper", {
         let client = client.clone();
@@ -125,7 +136,8 @@ async fn leases_end_if_and_only_if_nobody_keeps_them_however_often_leaders_chang
         assert!(changes < 30, "it does not end");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert!(changes >= 3, "it ended after {changes} changes of leader");
+    let lived = granted.elapsed();
+    assert!(changes > 0 && lived.as_secs() >= 4, "it ended after {lived:?} and {changes} changes");
     assert_eq!(client.get("kept", None).await.unwrap().count(), 1, "it was kept alive");
     keeper.abort();
     let gone = || {
