@@ -1,7 +1,7 @@
 # Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing from Debian.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
-.PHONY: up down lab dist test test-vm prove fuzz lint bench microbench
+.PHONY: up down lab dist check test test-third-party test-dist test-vm prove fuzz lint bench microbench
 .DEFAULT_GOAL := up
 
 # Where `make up` keeps its cluster.
@@ -16,11 +16,21 @@ down: ## stop the cluster and remove everything that `make up` made
 lab: ## a cluster of four machines, each a network namespace on this one (LAB="--masters 3 --workers 2")
 	@scripts/lab.sh up $(LAB)
 
-dist: ## a static program as .deb, .tar.gz and container image, in dist/
+dist: ## a static program as .deb, .tar.gz and container image, in dist/ (KIJABI_PGO=1: profile-guided)
 	@scripts/dist.sh
 
-test: ## install what is missing, run all tests
+check: lint ## lint, and the tests that need no root
+	@scripts/check.sh
+
+test: ## install what is missing, run the unit, end-to-end and cluster tests
 	@scripts/test.sh
+
+test-third-party: ## the tests beside programs that Debian lacks; one whose input is missing is skipped by name
+	@scripts/third-party-tests.sh
+
+test-dist: dist ## the demo from the .deb, from the archive and from `cargo install`
+	@source scripts/env.sh && export KIJABI_DIST="$$PWD/dist" KIJABI_CARGO_ROOT="$$CARGO_TARGET_DIR/installed" && \
+		cargo install --locked --path kijabi --root "$$KIJABI_CARGO_ROOT" && scripts/host-tests.sh test_installed.py
 
 test-vm: ## what needs Debian's kernel and systemd (cgroup v2, AppArmor, NFS, SCTP), in an emulated machine
 	@scripts/install.sh build

@@ -38,13 +38,13 @@ PY
 from_pypi_for_python() { # folder requirement...
     local folder=$1
     shift
-    rm -rf "$cache/$folder" "$cache/$folder.part"
+    rm -rf "${cache:?}/$folder" "$cache/$folder.part"
     python3 -m pip install -q --disable-pip-version-check --root-user-action=ignore --target "$cache/$folder.part" "$@"
     mv "$cache/$folder.part" "$cache/$folder"
 }
 
 from_npm() { # folder package
-    rm -rf "$cache/$1" "$cache/$1.part"
+    rm -rf "${cache:?}/$1" "$cache/$1.part"
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$cache/$1.part" "$2" >/dev/null
     mv "$cache/$1.part" "$cache/$1"
 }

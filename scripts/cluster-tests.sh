@@ -6,7 +6,7 @@ cd "$root/tests/cluster"
 export KIJABI_LAB="${KIJABI_LAB:-t$$}" KIJABI_LAB_DATA="${KIJABI_LAB_DATA:-/tmp/kj-lab}"
 export KIJABI_BINARY="${KIJABI_BINARY:-${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/debug/kijabi}"
 folder="$KIJABI_LAB_DATA/$KIJABI_LAB"
-listing="${KIJABI_CONFORMANCE:-$root/../shared/spec/conformance-1.36.yaml}"
+listing="${KIJABI_CONFORMANCE:-}"
 
 packages="${KIJABI_CLIENTS:-$HOME/.cache/kijabi/clients}/python-tests-$({ python3 --version; cat requirements.txt; } | sha256sum | cut -c1-8)"
 if [ ! -d "$packages" ]; then
@@ -56,12 +56,12 @@ run() {
         on_master python3 -m pytest -q -p xdist.plugin -p pytest_timeout "$@" ||
             if [ $? -eq 5 ]; then empty=$((empty + 1)); else failed=1; fi
     }
-    pass -m 'not serial' -n "${KIJABI_JOBS:-6}" --dist loadfile "$@"
-    pass -m serial "$@"
+    pass --serial=no -n "${KIJABI_JOBS:-6}" --dist loadfile "$@"
+    pass --serial=only "$@"
     if [ -r "$listing" ]; then
         python3 -m harness.report "$KIJABI_RESULTS" "$listing" "$extent" || failed=1
     else
-        echo "conformance coverage is not checked: set KIJABI_CONFORMANCE to Kubernetes' conformance.yaml"
+        echo "SKIPPED the count of conformance behaviours: set KIJABI_CONFORMANCE to Kubernetes' conformance.yaml"
     fi
     if grep -H -A2 'panicked at' "$folder"/*/data/kijabi.log; then failed=1; fi
     [ "$failed" -eq 0 ] && [ "$empty" -lt 2 ]
@@ -74,7 +74,11 @@ case ${1:-} in
     tool) PATH="$(dirname "$KIJABI_BINARY"):$PATH" python3 -m "tools.$2" "${@:3}" ;;
     python) echo "PYTHONPATH=${packages@Q} PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 $(python3 -c 'import sys; print(sys.executable)')" ;;
     format) "$packages/bin/ruff" format -q --exclude '*.md' && "$packages/bin/ruff" check -q --fix ;;
-    lint) "$packages/bin/ruff" format -q --exclude '*.md' --check && "$packages/bin/ruff" check -q ;;
+    lint)
+        "$packages/bin/ruff" format -q --exclude '*.md' --check
+        "$packages/bin/ruff" check -q
+        python3 -m mypy
+        ;;
     *)
         if [ ! -d "$folder" ]; then
             trap down EXIT

@@ -29,6 +29,7 @@ fail() { echo "lab: $1" >&2; exit 1; }
 step() { printf '== %s (%d s)\n' "$1" "$SECONDS"; }
 space() { echo "$lab-$1"; }                                  # the machine's network namespace
 data() { echo "$folder/$1/data"; }
+# shellcheck disable=SC2010,SC2015 # the names are host names
 machines() { [ -d "$folder" ] && ls "$folder" | grep -vE '^(bin|cgroup|hosts)$' || true; }
 
 # `ip netns exec` gives a command its own /sys, in which the cgroups are missing. Each machine also gets
@@ -44,6 +45,7 @@ within() {
         return
     fi
     mkdir -p "$folder/$machine/kubelet" /var/lib/kubelet
+    # shellcheck disable=SC2016 # the inner shell expands them
     MACHINE=$machine ip netns exec "$(space "$machine")" sh -ec \
         'mount --rbind "$0" /sys/fs/cgroup; mount --bind "$1" /var/lib/kubelet; shift
         findmnt -rn -t tmpfs,cgroup2 -o TARGET | grep "/cgroup$" | grep -v ^/sys/ | xargs -r umount -lq || true

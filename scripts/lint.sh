@@ -6,7 +6,7 @@ scripts/install.sh build lint
 source scripts/env.sh
 cargo fmt --all --check
 scripts/cluster-tests.sh lint
-shellcheck --exclude=SC1091 .ci/run packaging/install.sh scripts/{fuzz,host-tests,optimise,run-test-program,rustc-profiled}.sh examples/pipeline/deploy.sh
+find .ci/run scripts packaging examples tests -type f \( -name '*.sh' -o -path .ci/run \) -exec shellcheck --exclude=SC1091 {} +
 cargo clippy --workspace --all-targets --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 # cargo-deny comes from the Rust registry and is kept beside the build.

@@ -5,6 +5,8 @@
 # The program is a release build, or the one that KIJABI_BINARY names.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+scripts/install.sh build run test prove
+scripts/clients.sh >/dev/null
 source scripts/env.sh
 export KIJABI_PROVE_RUNS="${1:-30}" KIJABI_PROVE_SEED="${2:-1000}"
 if [ -z "${KIJABI_BINARY:-}" ]; then
@@ -15,12 +17,13 @@ fi
 KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE_RUNS))" \
     cargo test -p kijabi-server --test it --locked -- membership_sequences
 cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocapture
-# What operators do to machines, with power cuts; then every file damaged and every command cut off.
+# All other ignored tests, but for those of `make test-third-party`.
+cargo test --workspace --tests --locked -- --ignored --nocapture --test-threads=1 --skip many_seeds --skip etcd_3_6
+# What operators do to machines, with power cuts; then all cluster tests, the long ones too.
 scripts/cluster-tests.sh tool life --jobs "$(nproc)" \
     "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-200}))"
-KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh life operations
-# All recorded answers of the kubelet and the controller manager; extreme objects; a hostile tenant; odd hosts.
+KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh
+# All recorded answers of the kubelet and the controller manager; extreme objects; odd hosts.
 KIJABI_CORPUS=all scripts/cluster-tests.sh kubelet controllers
 KIJABI_EXTREMES=1..10 scripts/cluster-tests.sh -k extremes
-KIJABI_ALL_AT_ONCE=1 scripts/cluster-tests.sh node/test_all_at_once.py
 scripts/host-tests.sh ${KIJABI_THIRD_PARTY:+"$KIJABI_THIRD_PARTY"}

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Cargo runs each test program by this (`scripts/test.sh` says so): it prints how long it took, and decides
-# how many of its tests run at a time.
+# how many of its tests run at a time. With `--without-root` first, it leaves out those that need root.
 set -uo pipefail
+without_root=false
+if [ "$1" = --without-root ]; then without_root=true; shift; fi
 program=$1
 arguments=("${@:2}")
 name=$(basename "$program")
@@ -28,6 +30,16 @@ end_to_end() {
     in_turn machines:: || failed=1
     return "$failed"
 }
+
+if $without_root; then
+    case $name in
+        "tests, it" | "node, it") echo "== $name: SKIPPED, needs root (make test)"; exit 0 ;;
+        "node, kijabi_agent")
+            echo "== $name: SKIPPED volume::, which needs root to give files away (make test)"
+            arguments+=(--skip volume::)
+            ;;
+    esac
+fi
 
 case $name in
     "tests, it") end_to_end ;;

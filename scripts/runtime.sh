@@ -52,6 +52,7 @@ chmod 755 .
 if [ "$(id -u)" -eq 0 ]; then chown _apt .; fi
 
 mirrors() {
+    # shellcheck disable=SC2016 # apt expands them
     apt-get indextargets --no-release-info --format '$(RELEASE) $(REPO_URI)' 'Identifier: Packages' 'Component: main' |
         awk -v own="$(source /etc/os-release && echo "${VERSION_CODENAME:-}")" \
             '($1 == own || $1 ~ /^(old)*stable$/) && !seen[$2]++ { print $2 }'

@@ -2,7 +2,13 @@
 # All tests. The end-to-end ones start real clusters with real containers, so root is needed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-stage() { local from=$SECONDS name=$1; shift; echo "== $name"; "$@"; echo "== $name: $((SECONDS - from)) s"; }
+stage() {
+    local from=$SECONDS code=0
+    echo "== $1"
+    "${@:2}" || code=$?
+    echo "== $1: $((SECONDS - from)) s, exit code $code"
+    return "$code"
+}
 stage "install" scripts/install.sh build run test
 stage "clients" scripts/clients.sh
 source scripts/env.sh
@@ -15,5 +21,8 @@ stage "build" cargo build --workspace --all-targets --locked
 # they would want other features of them.
 host=$(rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')
 export "CARGO_TARGET_${host}_RUNNER=$PWD/scripts/run-test-program.sh"
-stage "tests" cargo test --workspace --locked --quiet --no-fail-fast
-stage "cluster tests" scripts/cluster-tests.sh --durations=10
+# One run shows all failures.
+failed=0
+stage "tests" cargo test --workspace --locked --quiet --no-fail-fast || failed=1
+stage "cluster tests" scripts/cluster-tests.sh --durations=10 || failed=1
+exit "$failed"

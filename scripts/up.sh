@@ -57,7 +57,7 @@ running_pods() { "${kubectl[@]}" get pods -l app=nginx --field-selector=status.p
 three_run() { [ "$(running_pods | awk 'NF == 2' | wc -l)" -ge 3 ]; }
 wait_for 90 "three running pods" three_run
 "${kubectl[@]}" get nodes,deployments,pods -o wide
-while read -r name ip; do
+while read -r _ ip; do
     printf '%s says: ' "$ip"
     curl --silent --show-error --fail --max-time 5 --retry 5 --retry-connrefused --retry-delay 1 "http://$ip/"
 done < <(running_pods)

@@ -10,6 +10,8 @@ pytest.register_assert_rewrite("harness")
 
 from harness import Api, Kubectl  # noqa: E402
 
+pytest_plugins = ["harness.selection"]
+
 
 @pytest.fixture(scope="session")
 def admin():

@@ -121,6 +121,7 @@ def test_the_python_example_of_the_manual(tmp_path):
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
+@pytest.mark.third_party
 def test_the_go_example_of_the_manual(tmp_path):
     (tmp_path / "example_test.go").write_text(example("testing.md", "go"))
     command = ["go", "test", "-vet=off", "-count=1", "example_test.go"]

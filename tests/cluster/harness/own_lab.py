@@ -52,7 +52,7 @@ def third_party(*path):
     """A file of the directory that was given to `scripts/host-tests.sh`. Skips the test without it."""
     found = Path(os.environ.get("KIJABI_THIRD_PARTY", "DIRECTORY"), *path)
     if not found.exists():
-        pytest.skip(f"there is no {found}")
+        pytest.skip(f"KIJABI_THIRD_PARTY has no {Path(*path)}")
     return found
 
 

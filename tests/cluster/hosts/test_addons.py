@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from harness import Kubectl, container, debian, eventually, images, lab, pod
 from harness.own_lab import HOSTILE, W1, own_lab, third_party
 from harness.pod_network import start_pair
@@ -17,6 +19,7 @@ action(type="omfile" file="/tmp/collected" template="line")
 """
 
 
+@pytest.mark.third_party
 def test_flannel_from_its_manifest():
     manifest = third_party("kube-flannel.yml")
     plugin, daemon, installer = (

@@ -5,6 +5,8 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
+
 from harness import Kubectl, container, debian, eventually, images, lab, pod
 from harness.network import expose, server, start
 from harness.own_lab import HOSTILE, PRIVATE_REGISTRY, W1, own_lab, third_party
@@ -118,6 +120,7 @@ def check_prometheus(api, parts):
     print("targets:", json.dumps([it["metric"]["job"] for it in query("up")]))
 
 
+@pytest.mark.third_party
 def test_charts_on_a_hostile_network():
     for name in ("helm", "traefik", "prometheus"):
         third_party("bin", name)

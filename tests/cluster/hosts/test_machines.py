@@ -78,7 +78,7 @@ def runtime_path(version):
     return f"PATH={third_party(f'containerd-{version}')}:$PATH" if version != "own" else ""
 
 
-@pytest.mark.parametrize("version", ["own", "1.7", "2"])
+@pytest.mark.parametrize("version", ["own", pytest.param("1.7", marks=pytest.mark.third_party), "2"])
 def test_containerd_with_its_data_on_an_overlay_and_on_a_disk(version):
     system = runtime_path(version)
     with Servers() as servers:
@@ -119,6 +119,7 @@ def test_a_data_directory_that_is_mounted_late():
         assert list(data.iterdir()) == []
 
 
+@pytest.mark.third_party
 def test_an_old_nft_is_refused(tmp_path):
     said = init_refusal(tmp_path, f"PATH={third_party('old-nft')}:$PATH", "--node-name=old")
     assert "[ERROR Nftables]" in said and "variable sized" in said and "install nftables 1.0.6" in said

@@ -30,6 +30,7 @@ STEPS = {
         recoveries.restore_elsewhere,
         recoveries.lose_quorum,
         steps.upgrade,
+        steps.rolling_restart,
         steps.partition,
         steps.one_way_partition,
         steps.firewall_on_leader,
@@ -43,7 +44,11 @@ IMPORT_IMAGE = "cd $KIJABI_DATA/agent && ctr -a containerd/c.sock -n k8s.io imag
 
 
 def draw(seed, length=LENGTH):
-    return random.Random(f"steps {seed}").choices(list(STEPS), k=length)
+    """A seed's steps. Its first rolling restart is an upgrade, if there is an older program."""
+    names = random.Random(f"steps {seed}").choices([it for it in STEPS if it != "upgrade"], k=length)
+    if os.environ.get(OLDER) and "rolling_restart" in names:
+        names[names.index("rolling_restart")] = "upgrade"
+    return names
 
 
 def live(seed, names):

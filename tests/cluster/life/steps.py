@@ -1,5 +1,6 @@
 """What happens to machines and to the network. Each step first makes the cluster that it needs."""
 
+import filecmp
 import shutil
 
 from harness import ApiError, eventually
@@ -146,16 +147,23 @@ def delete_node(cluster):
 
 
 def upgrade(cluster):
-    """As docs/upgrade.md says. Without an older program it is a rolling restart."""
+    """As docs/upgrade.md says."""
+    newer = shutil.which("kijabi")
+    assert cluster.program and not filecmp.cmp(cluster.program, newer), "the cluster runs no older program"
+    rolling_restart(cluster, newer)
+    cluster.program = None
+
+
+def rolling_restart(cluster, program=None):
     need(cluster)
     for machine in cluster.machines:
-        cluster.say(f"{machine} is upgraded")
+        cluster.say(f"{machine} is {'upgraded' if program else 'restarted'}")
         containers = checks.current_pods(cluster)[machine.name]["status"]["containerStatuses"]
-        machine.install(shutil.which("kijabi"))
+        if program:
+            machine.install(program)
         machine.restart()
         eventually(lambda: machine.run("kijabi status"), f"a healthy status on {machine}")
         assert checks.current_pods(cluster)[machine.name]["status"]["containerStatuses"] == containers
-    cluster.program = None
 
 
 def isolate(cluster, machine, incoming, outgoing):

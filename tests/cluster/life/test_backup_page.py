@@ -75,6 +75,7 @@ def test_by_itself(debian):
     assert "none known" not in m1.paste("kijabi status")
 
 
+@pytest.mark.third_party
 def test_in_s3(debian, registries):
     minio, name = third_party("bin", "minio"), "minio.example.org"
     certificates, data = registries.directory / "certificates", registries.directory / "minio"

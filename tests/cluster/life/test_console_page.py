@@ -51,6 +51,7 @@ def test_on_a_desktop(cluster, master):
         eventually(lambda: "elsewhere" in page(master, address))
 
 
+@pytest.mark.third_party
 def test_through_ssh(cluster, master):
     """Skipped unless `bin/` in KIJABI_THIRD_PARTY has sshd."""
     sshd, laptop = third_party("bin", "sshd"), cluster.new_machine()

@@ -104,6 +104,7 @@ def test_without_the_package(debian):
     assert "10.2.0.1" in alone.kubectl("get service kubernetes")
 
 
+@pytest.mark.third_party
 def test_in_a_container(debian):
     packages = third_party("podman")
     machine = debian("m1")

@@ -75,6 +75,7 @@ def answers(api):
 
 
 @pytest.mark.parametrize("several", [False, True], ids=["a_worker", "two_masters"])
+@pytest.mark.third_party
 def test_from_kubeadm_and_back(cluster, several):
     old = Kubeadm(cluster)
     first, second = old.init(), old.join(as_master=several)

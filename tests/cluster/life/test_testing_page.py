@@ -10,7 +10,11 @@ from harness import crds, lab
 from harness.pages import example
 from life import long
 
-pytestmark = [long, pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")]
+pytestmark = [
+    long,
+    pytest.mark.third_party,
+    pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed"),
+]
 PAGE = "testing.md"
 DEFINITION = crds.definition(None, "Thing", "example.com", v1=crds.fields())
 DEFINITION |= {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}

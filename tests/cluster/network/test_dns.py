@@ -183,6 +183,7 @@ def test_o9_a_dns_deployment_takes_over_and_the_agents_take_back(api, kubectl):
 
 @serial
 @pytest.mark.skipif("COREDNS" not in os.environ, reason="COREDNS does not name the program")
+@pytest.mark.third_party
 def test_o9_coredns_gives_the_same_answers(api, ip, kubectl):
     address, domain = expose(api, "plain", selector=None)["clusterIP"], f"{api.namespace}.svc.cluster.local"
     expose(api, "alias", type="ExternalName", externalName=f"plain.{domain}")

@@ -1,6 +1,6 @@
 """A tenant and a node try every known way to stop the others at once, across a crash of the control plane.
 
-It has a lab of its own and runs only if KIJABI_ALL_AT_ONCE is set.
+It has a lab of its own.
 """
 
 import base64
@@ -24,9 +24,7 @@ from harness.workloads import set_template, wait_event, wait_pods, wait_status, 
 from node import test_hostile as on_a_node
 from workloads import test_isolation as in_the_control_plane
 
-pytestmark = pytest.mark.skipif(
-    not os.environ.get("KIJABI_ALL_AT_ONCE"), reason="KIJABI_ALL_AT_ONCE is not set"
-)
+pytestmark = [pytest.mark.long("KIJABI_ALL_AT_ONCE"), pytest.mark.serial]
 
 WORKER = lab.WORKERS[0]
 MASTER_IP, WORKER_IP = lab.ADDRESSES[lab.MASTER], lab.ADDRESSES[WORKER]

@@ -10,7 +10,7 @@ import requests
 from harness import ApiError, eventually, pod
 from harness.private_lab import FIRST, MASTERS, WORKER, mounted_ca, private_lab, writing
 
-pytestmark = pytest.mark.skipif("KIJABI_OPERATIONS" not in os.environ, reason="takes minutes")
+pytestmark = pytest.mark.long("KIJABI_OPERATIONS")
 
 FLOATING = "192.168.1.9"
 # Well below the 15 s of a Lease that nobody gives back.

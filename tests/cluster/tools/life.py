@@ -2,10 +2,11 @@
 
 Usage: scripts/cluster-tests.sh tool life SEED|FIRST..END [--jobs N] [--length N | --steps NAME,NAME]
 Several of them are separated by commas.
-With KIJABI_OLDER_BINARY, a seed that has the step `upgrade` begins on that program.
+The step `upgrade` needs KIJABI_OLDER_BINARY; a seed that has it begins on that program.
 """
 
 import argparse
+import os
 import subprocess
 import sys
 import traceback
@@ -61,6 +62,11 @@ def main():
     parser.add_argument("--length", type=int, default=model.LENGTH, help="steps that a seed draws")
     parser.add_argument("--steps", type=steps, help=f"these instead, out of: {', '.join(model.STEPS)}")
     arguments = parser.parse_args()
+    if not os.environ.get(model.OLDER):
+        if not arguments.steps:
+            print(f"SKIPPED the step upgrade: {model.OLDER} names no older program")
+        elif "upgrade" in arguments.steps:
+            parser.error(f"the step upgrade needs an older program in {model.OLDER}")
     plans = {seed: arguments.steps or model.draw(seed, arguments.length) for seed in arguments.seeds}
     outcomes = side_by_side(plans, arguments.jobs) if arguments.jobs > 1 else in_turn(plans)
     failed = sorted(seed for seed, passed in outcomes if not passed)

@@ -24,6 +24,17 @@ const CASES_MIN: usize = 600;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn our_member_answers_as_debians_etcd_does() {
+    compare().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd 3.6 in KIJABI_TEST_ETCD: make test-third-party"]
+async fn our_member_answers_as_etcd_3_6_does() {
+    assert!(other_etcd().is_some(), "KIJABI_TEST_ETCD is not set");
+    compare().await;
+}
+
+async fn compare() {
     let (ours, theirs) = (Member::start(Kind::Ours), Member::start(Kind::Debians));
     let (our_client, their_client) = (ours.client().await, theirs.client().await);
     let cases = cases::all(other_etcd().is_some());

@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# The tests beside programs that Debian lacks; CONTRIBUTING.md lists the variables that name them.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+scripts/install.sh build run test
+scripts/clients.sh >/dev/null
+source scripts/env.sh
+[ -n "${KIJABI_BINARY:-}" ] || cargo build --locked --workspace --bins --examples
+if [ -n "${KIJABI_TEST_ETCD:-}" ] && [ -n "${KIJABI_TEST_ETCDCTL:-}" ]; then
+    cargo test --workspace --test it --locked -- --ignored etcd_3_6
+else
+    echo "SKIPPED the comparisons with etcd 3.6: set KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL"
+fi
+KIJABI_LONG=1 scripts/cluster-tests.sh -m third_party
+scripts/host-tests.sh -m third_party
