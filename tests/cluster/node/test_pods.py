@@ -53,7 +53,9 @@ def test_status_writes(api):
     replaced = api.pods.update("p/status", lambda body: condition(body, "Ready").update(status="False"))
     assert condition(replaced, "Ready")["status"] == "False"
     # The node owns this condition and restores it.
-    api.pods.wait_condition("p", "Ready")
+    addresses = api.pods.wait_condition("p", "Ready")["status"]["podIPs"]
+    api.pods.patch("p/status", {"status": {"podIP": "192.0.2.1", "podIPs": [{"ip": "192.0.2.1"}]}})
+    api.pods.wait("p", lambda p: p["status"]["podIPs"] == addresses)
     api.pods.delete_collection(labelSelector="a=b")
     api.pods.wait_gone("p")
 

@@ -1,16 +1,23 @@
 //! Writes one pod's status to the API as patches, one at a time and in order.
+//!
+//! The node knows best: as with the kubelet's `needsReconcile`, a status is written again when the
+//! API's copy differs, because somebody has changed it or the store was restored.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kijabi_client::Key;
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::status;
 use crate::api::{ApiError, ObjectSource};
 use crate::known::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported, is_own_condition};
+
+/// A write that the watch has not shown after this time may have been lost in a restore.
+const WATCH_LAG_MAX: Duration = Duration::from_secs(30);
 
 /// A patch in flight; it yields the new resourceVersion.
 type Request = AbortOnDropHandle<Result<String, ApiError>>;
@@ -19,8 +26,10 @@ type Request = AbortOnDropHandle<Result<String, ApiError>>;
 pub(super) struct StatusWriter {
     /// The last status that the API took.
     written: Option<Arc<PodStatus>>,
-    /// The resourceVersion of that write.
-    version: Option<u64>,
+    /// The resourceVersion and the time of that write.
+    version: Option<(u64, Instant)>,
+    /// The resourceVersion of the pod at the last call.
+    watched: Option<u64>,
     in_flight: Option<(Arc<PodStatus>, Request)>,
 }
 
@@ -43,9 +52,8 @@ impl StatusWriter {
             return true;
         }
         self.finish(pod).await;
-        // The node lifecycle controller marks pods as not ready while it does not hear from the node.
-        let is_overwritten = version(pod) > self.version
-            && pod.status.as_ref().is_some_and(status::is_ready) != status::is_ready(&status);
+        let is_overwritten = self.is_foreign(version(pod))
+            && !pod.status.as_ref().is_some_and(|watched| shows(watched, &status));
         if self.written() == Some(&status) && !is_overwritten {
             return true;
         }
@@ -53,9 +61,21 @@ impl StatusWriter {
         self.finish(pod).await
     }
 
+    /// Whether the pod of this version has replaced the last write. An older one usually means that
+    /// the watch lags, but a restored object has its old version, too.
+    fn is_foreign(&mut self, watched: Option<u64>) -> bool {
+        if watched < std::mem::replace(&mut self.watched, watched) {
+            self.version = None;
+        }
+        let Some(watched) = watched else { return false };
+        self.version.is_none_or(|(written, at)| {
+            watched > written || (watched < written && at.elapsed() > WATCH_LAG_MAX)
+        })
+    }
+
     fn begin(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod, status: Arc<PodStatus>) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let patch = patch(uid, Reported::of(pod, self.written()), &status);
+        let patch = patch(uid, pod, self.written(), &status);
         let (source, Key { namespace, name }) = (source.clone(), Key::of(pod));
         let request = async move { source.patch_pod_status(&namespace, &name, patch).await };
         self.in_flight = Some((status, Request::new(tasks::spawn("pod-status", request))));
@@ -67,7 +87,10 @@ impl StatusWriter {
         let outcome = request.await.unwrap_or_else(|error| Err(ApiError::Other(error.to_string())));
         let status = self.in_flight.take().map(|(status, _)| status);
         match outcome {
-            Ok(version) => (self.written, self.version) = (status, version.parse().ok()),
+            Ok(version) => {
+                self.written = status;
+                self.version = version.parse().ok().map(|version| (version, clock::now()));
+            }
             // Deleted, or another pod by this name: the watch will tell; nothing to write to.
             Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
             Err(ApiError::Other(error)) => {
@@ -83,20 +106,39 @@ fn version(pod: &Pod) -> Option<u64> {
     pod.metadata.resource_version.as_ref()?.parse().ok()
 }
 
-/// The strategic merge patch that makes `after` of `before`, guarded by the uid.
-fn patch(uid: &str, before: Reported<'_>, after: &PodStatus) -> Value {
+/// Whether the API's copy has the agent's part of a status.
+fn shows(watched: &PodStatus, own: &PodStatus) -> bool {
+    fn conditions(status: &PodStatus) -> Vec<(&String, &String)> {
+        let own = status.conditions.iter().flatten().filter(|it| is_own_condition(&it.type_));
+        let mut own: Vec<_> = own.map(|it| (&it.type_, &it.status)).collect();
+        own.sort_unstable();
+        own
+    }
+    watched.phase == own.phase
+        && watched.pod_ips == own.pod_ips
+        && watched.host_ips == own.host_ips
+        && watched.container_statuses == own.container_statuses
+        && watched.init_container_statuses == own.init_container_statuses
+        && watched.ephemeral_container_statuses == own.ephemeral_container_statuses
+        && conditions(watched) == conditions(own)
+}
+
+/// The strategic merge patch that leads to `after`, whether the API has the pod's status or the
+/// `written` one. It is guarded by the uid.
+fn patch(uid: &str, pod: &Pod, written: Option<&PodStatus>, after: &PodStatus) -> Value {
+    let either = [Reported::of(pod, written), Reported::of(pod, None)];
+    let known = |kind: &str| either.map(|before| before.condition(kind)).into_iter().flatten();
     let mut status = serde_json::to_value(after).unwrap_or_default();
     let all = status["conditions"].as_array_mut().map(std::mem::take).unwrap_or_default();
     let mut conditions = Vec::with_capacity(all.len());
     for (it, mut condition) in after.conditions.iter().flatten().zip(all) {
-        let known = before.condition(&it.type_);
-        if known.is_some() && !is_own_condition(&it.type_) {
+        if known(&it.type_).next().is_some() && !is_own_condition(&it.type_) {
             continue;
         }
         // What is not named stays, and would explain a state that is over.
         for (key, was, is) in [
-            ("reason", known.is_some_and(|it| it.reason.is_some()), it.reason.is_some()),
-            ("message", known.is_some_and(|it| it.message.is_some()), it.message.is_some()),
+            ("reason", known(&it.type_).any(|it| it.reason.is_some()), it.reason.is_some()),
+            ("message", known(&it.type_).any(|it| it.message.is_some()), it.message.is_some()),
         ] {
             if was && !is {
                 condition[key] = Value::Null;
@@ -105,25 +147,24 @@ fn patch(uid: &str, before: Reported<'_>, after: &PodStatus) -> Value {
         conditions.push(condition);
     }
     for kind in [RESIZE_PENDING, RESIZE_IN_PROGRESS] {
-        if before.condition(kind).is_some() && !conditions.iter().any(|it| it["type"] == kind) {
+        if known(kind).next().is_some() && !conditions.iter().any(|it| it["type"] == kind) {
             conditions.push(json!({"$patch": "delete", "type": kind}));
         }
     }
     status["conditions"] = Value::Array(conditions);
-    if let Some(before) = before.status() {
-        // Lists merge by their key, so an address that is gone must be named.
-        for gone in before.pod_ips.iter().flatten() {
-            let kept = after.pod_ips.iter().flatten().any(|it| it.ip == gone.ip);
-            if let (false, Some(list)) = (kept, status["podIPs"].as_array_mut()) {
-                list.push(json!({"$patch": "delete", "ip": gone.ip}));
+    // Lists merge by their key, so an address that is gone must be named.
+    for before in written.into_iter().chain(&pod.status) {
+        let of_pod = before.pod_ips.iter().flatten().map(|it| ("podIPs", &it.ip));
+        let of_host = before.host_ips.iter().flatten().map(|it| ("hostIPs", &it.ip));
+        for (field, ip) in of_pod.chain(of_host) {
+            if let Some(list) = status[field].as_array_mut()
+                && list.iter().all(|it| it["ip"] != *ip)
+            {
+                list.push(json!({"$patch": "delete", "ip": ip}));
             }
         }
-        for gone in before.host_ips.iter().flatten() {
-            let kept = after.host_ips.iter().flatten().any(|it| it.ip == gone.ip);
-            if let (false, Some(list)) = (kept, status["hostIPs"].as_array_mut()) {
-                list.push(json!({"$patch": "delete", "ip": gone.ip}));
-            }
-        }
+    }
+    if let Some(before) = either[0].status() {
         for (key, was, is) in [
             ("reason", before.reason.is_some(), after.reason.is_some()),
             ("message", before.message.is_some(), after.message.is_some()),
@@ -158,7 +199,7 @@ mod tests {
         }));
         let pod = Pod { status: Some(before), ..Pod::default() };
         assert_eq!(
-            patch("u", Reported::of(&pod, None), &after),
+            patch("u", &pod, None, &after),
             json!({"metadata": {"uid": "u"}, "status": {
                 "phase": "Running",
                 "reason": null,
