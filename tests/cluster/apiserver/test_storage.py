@@ -108,6 +108,19 @@ def test_a_store_that_history_has_filled_takes_writes_again(servers):
     assert next(watch)[0] == "ADDED"
 
 
+def test_a_full_store_deletes(servers):
+    """kube-apiserver 1.34.3 on etcd 3.7.1 does."""
+    store = servers.store(program=("kijabi", "store", "--quota-backend-bytes=4000000"))
+    api = servers.apiserver(f"--history-dir={servers.directory}/history", store=store)
+    with refused(500, "database space exceeded"):
+        for number in range(100):
+            api.configmaps.create(named(f"large-{number}", data={"a": " " * 100_000}))
+    assert etcdctl(store, "get", "--keys-only", "/registry/kijabi-history/author")
+    api.configmaps.delete("large-0")
+    api.configmaps.delete_collection()
+    eventually(lambda: api.secrets.create(named("afterwards")))
+
+
 def test_events_are_served_from_the_store_until_somebody_watches_them(servers):
     api = servers.apiserver()
     events = api.resource("events", "v1")

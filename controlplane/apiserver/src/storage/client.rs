@@ -25,6 +25,7 @@ use super::{AUTHOR_KEY, Encryption, Key, KeyRange, Record, Revision, StoreError,
 use crate::limits::{STORE_REQUEST_TIMEOUT, STORE_TRIES_MAX};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(25), max: Duration::from_millis(200) };
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// A client of the store. Cloning shares the connection.
 #[derive(Clone, Debug)]
@@ -262,7 +263,7 @@ impl Client {
             request.compare.push(self.is_at(key, Revision(0)));
             request.success.push(RequestOp { request: Some(self.put(key, value.clone(), 0)?) });
         }
-        Ok(self.send(first, request).await?.succeeded)
+        Ok(self.send(first, &request).await?.succeeded)
     }
 
     fn put(
@@ -347,21 +348,30 @@ impl Client {
                 ..Default::default()
             })
         });
+        let is_noted_delete =
+            note.is_some() && matches!(write, request_op::Request::RequestDeleteRange(_));
         let writes = std::iter::once(write).chain(note);
-        let request = TxnRequest {
+        let mut request = TxnRequest {
             compare: vec![compare],
             success: writes.map(|write| RequestOp { request: Some(write) }).collect(),
             failure: vec![RequestOp { request: Some(read) }],
         };
-        self.send(key, request).await
+        match self.send(key, &request).await {
+            // A full store refuses the note, and deleting is how to make room.
+            Err(StoreError::Other(text)) if is_noted_delete && text == NO_SPACE => {
+                request.success.pop();
+                self.send(key, &request).await
+            }
+            answer => answer,
+        }
     }
 
     /// Sends a transaction to the store that holds `key`.
-    async fn send(&self, key: &Key, request: TxnRequest) -> Result<TxnResponse, StoreError> {
+    async fn send(&self, key: &Key, request: &TxnRequest) -> Result<TxnResponse, StoreError> {
         let mut retries = RETRY.retries();
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             let members = self.members_for(&key.bytes());
-            match members.txn(&request).await {
+            match members.txn(request).await {
                 Ok(response) => return Ok(response),
                 Err(status) if tries_left == 0 || !was_not_sent(&status) => {
                     return Err(status.into());
