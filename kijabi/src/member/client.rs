@@ -5,10 +5,13 @@
 //! lost may have been carried out.
 
 use anyhow::{Context as _, bail};
+use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
 use kijabi_proto::etcdserverpb::kv_client::KvClient;
+use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use kijabi_proto::mvccpb::KeyValue;
 use kijabi_store_client::{Connection, Dialer, TlsFiles};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -118,6 +121,34 @@ impl Client {
             self.request(pb::RangeRequest { key, range_end, limit, ..Default::default() });
         let mut store = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         done(store.range(request).await)
+    }
+
+    /// The keys that begin with `prefix`, as this member has them, which needs no quorum.
+    pub(crate) async fn below(&self, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
+        let request = self.request(pb::RangeRequest {
+            key: prefix.to_owned().into(),
+            range_end: [prefix.as_bytes(), &[0xff]].concat().into(),
+            serializable: true,
+            ..Default::default()
+        });
+        Ok(done(KvClient::new(self.channel.clone()).range(request).await)?.kvs)
+    }
+
+    /// The same for the value of one key.
+    pub(crate) async fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
+        Ok(self.below(key).await?.into_iter().find(|pair| pair.key == key).map(|pair| pair.value))
+    }
+
+    /// `lease` is 0 for a key that stays.
+    pub(crate) async fn put(&self, key: &[u8], value: Vec<u8>, lease: i64) -> anyhow::Result<()> {
+        let (key, value) = (Bytes::copy_from_slice(key), value.into());
+        let request = self.request(pb::PutRequest { key, value, lease, ..Default::default() });
+        done(KvClient::new(self.channel.clone()).put(request).await).map(drop)
+    }
+
+    pub(crate) async fn grant_lease(&self, ttl: i64) -> anyhow::Result<i64> {
+        let request = self.request(pb::LeaseGrantRequest { ttl, id: 0 });
+        Ok(done(LeaseClient::new(self.channel.clone()).lease_grant(request).await)?.id)
     }
 
     /// The id of the member that answers.

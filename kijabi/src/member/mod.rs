@@ -4,6 +4,7 @@
 //! trap: ids are hexadecimal on the command line and in what is printed, as with etcdctl.
 
 pub(crate) mod client;
+pub(crate) mod peer_port;
 mod replace;
 pub(crate) mod survey;
 

@@ -20,7 +20,7 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::up;
+use super::{key_sync, up};
 use crate::setup::description::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
 use crate::setup::identity::{NodeIdentity, REFUSED};
 use crate::setup::rotation::record::{self, Change, Record};
@@ -106,6 +106,7 @@ pub(super) async fn on_control_plane(
             Ok(Some((Then::Restart, _))) => Ok(Then::Restart),
             Ok(Some((Then::Stay, receipt))) => {
                 init::is_ready(&token::client(data).await?).await?;
+                key_sync::note(data, settings).await?;
                 report(admin, name, STAGE_ANNOTATION, &receipt).await?;
                 Ok(Then::Stay)
             }

@@ -24,7 +24,7 @@ use super::balancer;
 use super::balancer::Balancer;
 use super::clients::{self, ControlPlaneClients, Roles};
 use super::servers::Servers;
-use super::{chores, floating, holder, keys, moved, stored, vitals};
+use super::{chores, fence, floating, holder, key_sync, keys, moved, restored, stored, vitals};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -35,6 +35,8 @@ use crate::setup::{address, encryption, expiry, layout, store_args};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
+/// Why the last run has failed, for `kijabi status`.
+pub(crate) const LAST_ERROR: &str = "last-error";
 
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -44,6 +46,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     let lock = crate::setup::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .context("cannot write the pid file")?;
+    let _ = std::fs::remove_file(data.join(LAST_ERROR));
     logging::copy_for_kubectl(&data.join(up::AGENT_FOLDER));
     // It stays while the roles start anew: clients wait in its queue.
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
@@ -60,8 +63,12 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
         if ended.is_err() || shutdown.is_triggered() {
             break ended;
         }
-        tracing::info!("restarting the roles for a new certificate or address");
+        tracing::info!("restarting the roles for a new certificate, key, address or Node");
     };
+    if let Err(error) = &ended {
+        // The log has it, too.
+        let _ = std::fs::write(data.join(LAST_ERROR), format!("{error:#}"));
+    }
     let _ = std::fs::remove_file(&pid_file);
     drop(lock);
     ended
@@ -77,26 +84,54 @@ async fn control_plane(
 ) -> anyhow::Result<()> {
     let pki = data.join(up::PKI_FOLDER);
     layout::check_keys(data, true)?;
+    expiry::remove_postdated(data)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
     let config = store_config(settings, plane, data, &store_pki)?;
     stored::check(data)?;
+    fence::check_start(data, settings).await?;
     let mut told = std::pin::pin!(moved::tell_store(data, settings));
     let member = tokio::select! {
         // The others may take long to come.
         () = term.wait() => return Ok(()),
         never = &mut told => match never {},
+        reason = fence::watch(data, settings) => return Err(reason),
+        // A member that is still starting cannot be stopped, so the whole process starts anew.
+        () = expiry::due(data) => anyhow::bail!("the store's certificates need a restart of kijabi"),
         member = Member::start(config) => member.map_err(stored::with_remedy)?,
     };
     stored::note(data)?;
-    let store_ended = async { member.wait().await.context("the store stopped") };
+    let serving = async {
+        let mut store_ended = std::pin::pin!(async {
+            tokio::select! {
+                ended = member.wait() => ended.context("the store stopped"),
+                reason = fence::watch(data, settings) => Err(reason),
+            }
+        });
+        tokio::select! {
+            () = term.wait() => return Ok(()),
+            ended = &mut store_ended => return ended,
+            fit = may_serve(data, settings) => fit?,
+        }
+        with_store(settings, plane, data, local, term, store_ended).await
+    };
     let ended = tokio::select! {
-        ended = with_store(settings, plane, data, local, term, store_ended) => ended,
+        ended = serving => ended,
         never = told => match never {},
         never = vitals::follow_store(&member) => match never {},
     };
     // Whatever the reason is: a process must not end while the store is at work.
     member.shutdown().await;
     ended
+}
+
+/// Waits until the machine has the cluster's keys; an error if it is no part of the cluster any more.
+async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    if let Err(error) = fence::remember(data).await {
+        tracing::warn!("cannot record the store's members: {error:#}");
+    }
+    fence::ask_peers(data, settings).await?;
+    key_sync::catch_up(data, settings).await;
+    Ok(())
 }
 
 async fn with_store(
@@ -128,7 +163,8 @@ async fn with_store(
         if let Some(address) = settings.cluster.floating_address {
             let (client, ca_pem) = (admin.clone(), pki.ca_pem().to_owned());
             let identity = holder::name(data, &settings.node_name)?;
-            let options = floating::Options { address, client, identity, own, ca_pem };
+            let store = crate::member::Access::of_machine(data);
+            let options = floating::Options { address, client, identity, own, ca_pem, store };
             roles.start("floating-address", options, floating::run);
         }
         tokio::select! {
@@ -136,6 +172,7 @@ async fn with_store(
             () = expiry::due(data) => Ok(()),
             () = address::changed(data, settings) => Ok(()),
             never = moved::tell_workers(data, &admin, own) => match never {},
+            () = key_sync::serve(data, settings) => Ok(()),
             () = keys::on_control_plane(data, settings, &api, &admin) => Ok(()),
             ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
@@ -241,6 +278,7 @@ async fn worker(
     let mut roles = Roles::new(OnError::Return, stop.clone());
     start_agent(settings, data, node.clone(), &files, &mut roles)?;
     let ended = tokio::select! {
+        () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
         never = hints => match never {},
         () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = term.wait() => Ok(()),

@@ -21,14 +21,16 @@ use tokio::time::{sleep, timeout};
 use super::balancer::Balancer;
 use super::probe::{ANSWER_MAX, Health, Probe};
 use super::servers::Servers;
-use crate::member::Access;
 use crate::member::client::Client as StoreClient;
 use crate::member::survey::other_endpoints;
+use crate::member::{Access, peer_port};
 use crate::setup::place::Place;
 use crate::setup::settings::Settings;
 use crate::setup::{description, init, pem};
 
 const ASK_MAX: Duration = Duration::from_secs(5);
+/// An update first waits for silence at the old address.
+const UPDATE_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
 /// What a hint begins with; the API server's port follows.
 const HINT: &[u8] = b"kijabi-api-server ";
@@ -46,10 +48,11 @@ pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
     loop {
         let noted = async {
             let store = StoreClient::connect(&own).await?;
+            let id = store.member_id().await?;
             let mut place = Place::load(data);
-            place.member = Some(store.member_id().await?);
+            place.member = Some(id);
             place.save(data)?;
-            update_member(&store, &place, settings).await
+            update_member(data, &store, &place, settings).await
         };
         let place = Place::load(data);
         let others = other_endpoints(data, settings).into_iter();
@@ -57,13 +60,13 @@ pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
         // One after the other: a second update would be refused while the first one is applied.
         for other in others {
             let told = async {
-                update_member(&StoreClient::connect(&other).await?, &place, settings).await
+                update_member(data, &StoreClient::connect(&other).await?, &place, settings).await
             };
-            if matches!(timeout(ASK_MAX, told).await, Ok(Ok(()))) {
+            if matches!(timeout(UPDATE_MAX, told).await, Ok(Ok(()))) {
                 break;
             }
         }
-        if matches!(timeout(ASK_MAX, noted).await, Ok(Ok(()))) {
+        if matches!(timeout(UPDATE_MAX, noted).await, Ok(Ok(()))) {
             return pending().await;
         }
         sleep(PAUSE).await;
@@ -71,6 +74,7 @@ pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
 }
 
 async fn update_member(
+    data: &Path,
     store: &StoreClient,
     place: &Place,
     settings: &Settings,
@@ -81,6 +85,10 @@ async fn update_member(
     let own = store.list().await?.into_iter().find(|member| Some(member.id) == place.member);
     let Some(own) = own else { return Ok(()) };
     if place.former.iter().any(|old| own.peer_ur_ls == [url(*old)]) {
+        if let Some(old) = peer_port::address_of(&own) {
+            let is_copy = peer_port::runs_at(data, old, own.id).await;
+            anyhow::ensure!(!is_copy, "the member still runs at {old}");
+        }
         store.update(own.id, vec![url(settings.node_ip)]).await?;
         tracing::info!(url = url(settings.node_ip), "the store knows this machine's new address");
     }

@@ -49,6 +49,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
     let data = folder(&args.data.data_dir)?;
     let node_name = args.node_name.clone().unwrap_or_else(component::host_name);
     crate::setup::layout::check_keys(&data, false)?;
+    crate::setup::expiry::remove_postdated(&data)?;
     let member = start_store(&args, &data, &node_name).await?;
     let ended = with_store(&args, &data, &node_name, &member, &shutdown).await;
     // Whatever the reason is: a process must not end while the store is at work.

@@ -1,17 +1,20 @@
 //! When certificates end.
 //!
 //! Owns: reading their last day, and the rule by which they are made anew: with less than a twelfth
-//! of a year left, as at a start.
+//! of a year left, as at a start, or when they were issued while the clock was ahead.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kijabi_common::clock;
 use x509_parser::extensions::GeneralName;
 
 /// How often the files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+/// How often the clock is read, which may have been set.
+const CLOCK_EVERY: Duration = Duration::from_secs(5);
 /// Life that a certificate must have left.
 const LEFT_MIN_SECONDS: u64 = 30 * 86_400;
 
@@ -21,6 +24,7 @@ pub(crate) struct Certificate {
     pub(crate) path: PathBuf,
     /// Seconds since 1970.
     pub(crate) not_after: u64,
+    not_before: i64,
     pub(crate) is_authority: bool,
     /// Whether Kijabi issued it.
     pub(crate) is_generated: bool,
@@ -39,15 +43,65 @@ impl Certificate {
 
 /// Resolves once one of the machine's certificates has to be made anew.
 pub(crate) async fn due(data: &Path) {
+    let mut looked = clock::wall_ms() / 1_000;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CLOCK_EVERY).await;
         let now = clock::wall_ms() / 1_000;
+        if (looked..looked + LOOK_EVERY.as_secs()).contains(&now) {
+            continue;
+        }
+        looked = now;
         let all = all(data);
         let ends = |it: &Certificate| it.is_renewed(&all) && it.not_after < now + LEFT_MIN_SECONDS;
-        if all.iter().any(ends) {
+        if all.iter().any(ends) || postdated(&all).next().is_some() {
             return;
         }
     }
+}
+
+fn not_yet_valid(all: &[Certificate]) -> impl Iterator<Item = &Certificate> {
+    let now = (clock::wall_ms() / 1_000) as i64;
+    all.iter().filter(move |it| it.not_before > now)
+}
+
+/// What was issued here while the clock was ahead. If not even the CAs are valid yet, the clock is
+/// behind instead, and new certificates would be of no use.
+fn postdated(all: &[Certificate]) -> impl Iterator<Item = &Certificate> {
+    let is_plausible = check_clock(all).is_ok();
+    not_yet_valid(all).filter(move |it| is_plausible && it.is_generated)
+}
+
+/// Removes those certificates, so that the start that follows issues them again.
+pub(crate) fn remove_postdated(data: &Path) -> anyhow::Result<()> {
+    for Certificate { path, .. } in postdated(&all(data)) {
+        tracing::warn!(path = %path.display(), "replacing a certificate that is not yet valid");
+        std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// An error if the clock shows a time before a CA was made.
+pub(crate) fn check_clock(all: &[Certificate]) -> anyhow::Result<()> {
+    match not_yet_valid(all).find(|it| it.is_authority) {
+        Some(ca) => anyhow::bail!(too_early(ca, "kijabi certs renew, then kijabi certs rotate-ca")),
+        None => Ok(()),
+    }
+}
+
+/// What to say if any certificate is not yet valid.
+pub(crate) fn clock_problem(all: &[Certificate]) -> Option<String> {
+    let of_ca = check_clock(all).err().map(|error| error.to_string());
+    of_ca.or_else(|| not_yet_valid(all).next().map(|it| too_early(it, "kijabi certs renew")))
+}
+
+fn too_early(certificate: &Certificate, remedy: &str) -> String {
+    format!(
+        "{} is not yet valid: it begins {}, and this machine's clock shows {:.0}. Set the clock; if \
+         it is right: {remedy}",
+        certificate.path.display(),
+        jiff::Timestamp::from_second(certificate.not_before).unwrap_or_default(),
+        kijabi_client::time::now()
+    )
 }
 
 /// Whether the certificate in this file is missing, unreadable or near its end.
@@ -96,6 +150,7 @@ fn read(path: &Path) -> Option<Certificate> {
         addresses: addresses.collect(),
         path: path.to_owned(),
         not_after: u64::try_from(certificate.validity().not_after.timestamp()).ok()?,
+        not_before: certificate.validity().not_before.timestamp(),
         is_authority: certificate.is_ca(),
         is_generated: kijabi_pki::is_generated(&certificate),
         subject: certificate.subject().as_raw().to_vec(),

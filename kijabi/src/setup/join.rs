@@ -32,6 +32,7 @@ use super::preflight;
 use super::preflight::Plan;
 use super::settings::Settings;
 use super::{address, api_client, kubeadm, say, service, skew};
+use crate::backup::cluster::record as backups;
 use crate::cli::machine as flags;
 use crate::member::client::Client as StoreClient;
 use crate::member::{Access, initial_cluster, is_alive};
@@ -65,6 +66,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
                 replace_expired_certificate(&args, &data, &settings.node_name).await?;
                 follow_cluster(&args, &data, &mut settings).await?;
                 take_address(&args, &data, &mut settings).await?;
+                stop_if_unregistered(&args, &data, &settings.node_name).await?;
             }
             settings
         }
@@ -104,6 +106,15 @@ async fn follow_cluster(
     crate::run::down::stop_running(data).await?;
     servers.forget_all_but(server)?;
     say(format_args!("[join] the cluster is at {server} now"));
+    Ok(())
+}
+
+/// Stops a worker whose Node is gone: the start that follows registers it.
+async fn stop_if_unregistered(args: &flags::Join, data: &Path, name: &str) -> anyhow::Result<()> {
+    let nodes: Api<Node> = Api::all(NodeIdentity::new(data).client(resolve(&args.server).await?)?);
+    if matches!(nodes.get_opt(name).await, Ok(None)) {
+        crate::run::down::stop_running(data).await?;
+    }
     Ok(())
 }
 
@@ -360,6 +371,9 @@ async fn join_store(
     };
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
     refuse_living(&access, &settings.node_name, &own).await?;
+    if plane.backup.is_none() {
+        plane.backup = until_done(async || backups::inherited(&access).await).await?;
+    }
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
     say(format_args!("[join] the store knows this machine as a member"));
     Ok(())

@@ -38,6 +38,8 @@ const OWN: [(&str, &[&str]); 7] = [
             "api-servers.json",
             super::place::FILE,
             "holder",
+            "fenced",
+            "last-error",
             "store.begun",
             "store.sock",
             "recovery.begun",
@@ -60,6 +62,7 @@ const KEYS: &[&str] = &[
     "*.cross",
     "*.old",
     "sa.pub",
+    "encryption-config.seen",
     ".lock",
     super::encryption::FILE,
 ];

@@ -3,7 +3,7 @@
 //! It tells a new address from one that the machine had all along: a machine that loses its address
 //! for a moment must not move to its second interface.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
@@ -26,6 +26,19 @@ pub(crate) struct Place {
     pub(crate) former: Vec<IpAddr>,
     /// The id of its store member.
     pub(crate) member: Option<u64>,
+    /// The store that this member was last seen in.
+    pub(crate) store: Option<KnownStore>,
+}
+
+/// What a machine remembers of its store for the times when its member does not answer.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct KnownStore {
+    pub(crate) cluster_id: u64,
+    /// Any revision that it has had.
+    pub(crate) revision: i64,
+    /// The peer addresses of all members.
+    pub(crate) peers: Vec<SocketAddr>,
 }
 
 /// A global IPv4 address of this machine.

@@ -3,7 +3,8 @@
 //!
 //! Either way a new store is built beside the old one and then takes its place. It has new ids, so
 //! that lost members cannot disturb it, and higher revisions, because this member may lack writes
-//! that clients have seen. An interrupted run is completed by running it again.
+//! that clients have seen. By both, a lost machine that returns knows to stop (`run::fence`). An
+//! interrupted run is completed by running it again.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,12 +15,12 @@ use kijabi_pki::write_private;
 use kijabi_server::Member;
 
 use super::settings::Settings;
-use super::{address, confirm, description, init, layout, lock, say, service, store_args};
+use super::{address, confirm, description, expiry, init, layout, lock, say, service, store_args};
 use crate::backup::cluster as cluster_backup;
 use crate::cli::machine as flags;
 use crate::member::survey::Survey;
 use crate::run::servers::Servers;
-use crate::run::up;
+use crate::run::{fence, key_sync, up};
 
 /// Exists from the first change until the recovery is complete.
 const MARK: &str = "recovery.begun";
@@ -36,7 +37,10 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let survey = Survey::take(&data, Some(&settings)).await;
     let may_be_healthy = saved.is_some() || data.join(MARK).exists();
     check_alone(&survey, &settings.node_name, may_be_healthy)?;
+    // The new revision is taken from the clock.
+    expiry::check_clock(&expiry::all(&data))?;
     if saved.is_none() {
+        key_sync::check(&data, &settings).await?;
         layout::check_keys(&data, true)?;
     }
     if !args.force {
@@ -44,7 +48,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
             Some(time) => format!("Everything written after {time} is lost."),
             None => "Writes that have not reached this machine are lost.".to_owned(),
         };
-        let others = "Other control plane machines must stay off until they are reset.";
+        let others = "Other control plane machines have to be reset and to join again.";
         confirm(
             "recover",
             &format!("This machine becomes the whole control plane. {lost} {others}"),
@@ -64,6 +68,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
         member.shutdown().await;
         copied?;
     }
+    fence::forget(&data)?;
     cluster_backup::replace_store(&data)?;
     let own = SocketAddr::new(settings.node_ip, port);
     Servers::new(&data, None, &settings.node_name).forget_all_but(own)?;
@@ -94,20 +99,37 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
 /// `may_be_healthy`.
 fn check_alone(survey: &Survey, own: &str, may_be_healthy: bool) -> anyhow::Result<()> {
     let others = survey.members.iter().filter(|member| member.name != own);
-    let running = others.filter_map(|it| Some((&it.name, it.status.as_ref()?.applied_index)));
-    let running: Vec<_> = running.map(|(name, index)| format!("{name} (index {index})")).collect();
+    let running = others.filter_map(|it| Some(format!("{} (lag {})", it.name, survey.lag(it)?)));
+    let running: Vec<_> = running.collect();
     if survey.has_quorum && !may_be_healthy {
         bail!(
             "the store has a quorum, so there is nothing to recover; `kijabi remove NAME` removes a \
              machine that is lost, and --from-backup goes back to a backup"
         );
     }
+    let own_log = survey.members.iter().find(|it| it.name == own).and_then(|it| it.log);
+    let advice = match survey.most_advanced().filter(|_| !may_be_healthy) {
+        Some(_) if own_log.is_none() => {
+            "start kijabi here, too, and recover on the one with the least lag in `kijabi status`"
+                .to_owned()
+        }
+        Some(best) if best.log > own_log => format!(
+            "{0} has writes that this machine lacks: stop kijabi on all but {0}, and recover there",
+            best.name
+        ),
+        _ => "stop kijabi on their machines first".to_owned(),
+    };
     ensure!(
         running.is_empty(),
-        "other store members are running: {}; stop kijabi on their machines first. Without a backup, \
-         recover on the one with the highest index (`kijabi status -o json`)",
+        "other store members are running: {}; {advice}",
         running.join(", ")
     );
+    if let Some((address, why)) = survey.unidentified.first_key_value() {
+        bail!(
+            "a store member runs at {address} and may have a quorum, but cannot be asked ({why}); \
+             see `kijabi status` here and there. To recover here, stop that machine first"
+        );
+    }
     let is_alone = matches!(&survey.members[..], [only] if only.name == own);
     ensure!(!survey.has_quorum || is_alone, "other store members have a quorum; stop them first");
     Ok(())
@@ -136,7 +158,20 @@ async fn start_alone(data: &Path, settings: &Settings) -> anyhow::Result<Member>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::survey::{Member, Status};
+    use crate::member::survey::{LogEnd, Member, Status};
+
+    #[test]
+    fn a_later_term_counts_for_more_than_a_longer_log() {
+        let members = [("m0", 4, 90), ("m1", 5, 70)].map(|(name, term, index)| Member {
+            name: name.into(),
+            log: Some(LogEnd { term, index }),
+            ..Member::default()
+        });
+        let survey = Survey { members: members.into(), ..Survey::default() };
+        let refusal = |own| check_alone(&survey, own, false).unwrap_err().to_string();
+        assert!(refusal("m0").contains("m1 has writes that this machine lacks"));
+        assert!(refusal("m1").contains("m0 (lag 1); stop kijabi on their machines"));
+    }
 
     #[test]
     fn only_a_member_that_is_alone_is_recovered() {
@@ -146,9 +181,9 @@ mod tests {
             (true, &[true][..], true, None),
             (true, &[true][..], false, Some("nothing to recover")),
             (true, &[false, true, true][..], false, Some("nothing to recover")),
-            (true, &[true, true, true][..], true, Some("m1 (index 0), m2")),
+            (true, &[true, true, true][..], true, Some("m1 (lag 0), m2")),
             (true, &[true, false, false][..], true, Some("have a quorum")),
-            (false, &[true, true, false, false, false][..], false, Some("m1 (index 0);")),
+            (false, &[true, true, false, false, false][..], false, Some("m1 (lag 0);")),
         ] {
             let member = |(number, answers): (usize, &bool)| Member {
                 name: format!("m{number}"),
@@ -156,7 +191,11 @@ mod tests {
                 ..Member::default()
             };
             let members = answers.iter().enumerate().map(member).collect();
-            let found = check_alone(&Survey { has_quorum, members }, "m0", may_be_healthy);
+            let found = check_alone(
+                &Survey { has_quorum, members, ..Survey::default() },
+                "m0",
+                may_be_healthy,
+            );
             let found = found.err().map(|error| error.to_string());
             assert_eq!(found.is_some(), refusal.is_some(), "{answers:?}: {found:?}");
             assert!(found.unwrap_or_default().contains(refusal.unwrap_or_default()), "{refusal:?}");

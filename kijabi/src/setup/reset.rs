@@ -19,7 +19,7 @@ use crate::cli::machine as flags;
 use crate::member::Access;
 use crate::member::client::Client as StoreClient;
 use crate::run::servers::Servers;
-use crate::run::{component, down, up};
+use crate::run::{component, down, fence, up};
 
 /// How long one API server may take to delete the Node.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,6 +51,10 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         say(format_args!("[reset] cannot notify the cluster: {error:#}"));
         None
     });
+    if fence::check(&data).is_err() {
+        // The member and the Node of this name are another machine's.
+        settings = None;
+    }
     let mut failure = None;
     if settings.as_ref().is_some_and(|it| it.control_plane.is_some()) {
         match leave_store(&data).await {

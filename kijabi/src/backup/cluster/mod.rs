@@ -9,6 +9,7 @@ mod bucket;
 mod history;
 mod last;
 mod location;
+pub(crate) mod record;
 mod schedule;
 mod staging;
 mod transport;
@@ -29,7 +30,7 @@ use kube::{Api, Client};
 use crate::cli::machine as flags;
 use crate::member::Access;
 use crate::member::client::Client as StoreClient;
-use crate::run::up;
+use crate::run::{key_sync, up};
 use crate::setup::settings::Settings;
 use crate::setup::{encryption, lock, say, sealed};
 use archive::Contents;
@@ -80,6 +81,10 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let (snapshot, status) = save_store(data).await?;
+    if let Err(error) = key_sync::check(data, &settings).await {
+        let _ = std::fs::remove_file(&snapshot);
+        return Err(error);
+    }
     let names = plane.cert_extra_sans.clone();
     let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
     let (pki, file) = match to {

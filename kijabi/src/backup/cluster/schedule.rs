@@ -20,7 +20,7 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use prometheus::{IntCounter, IntGauge};
 
-use super::{Location, Variables};
+use super::{Location, record};
 use crate::setup::bootstrap_token;
 use crate::setup::settings::Schedule;
 
@@ -30,6 +30,8 @@ pub(super) const OFFICE: &str = "kijabi-backup";
 const NAME: &str = "cluster-%Y%m%dT%H%M%SZ.tar";
 /// How soon a backup that failed is tried again, at the latest.
 const RETRY_MAX: Duration = Duration::from_secs(300);
+/// How far the clock of another machine that writes there may be ahead.
+const CLOCK_SKEW_SECONDS: i64 = 60;
 
 static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
     let counter = IntCounter::new("kijabi_backup_failures_total", "Scheduled backups that failed.");
@@ -51,8 +53,7 @@ static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
 pub(crate) struct Keeper {
     data: PathBuf,
     node_name: String,
-    folder: Location,
-    s3: Variables,
+    schedule: Schedule,
     keep: usize,
     every: Duration,
 }
@@ -64,8 +65,7 @@ impl Keeper {
         Ok(Self {
             data: data.to_owned(),
             node_name: node_name.to_owned(),
-            folder: schedule.folder.clone(),
-            s3: schedule.s3.clone(),
+            schedule: schedule.clone(),
             keep: usize::try_from(schedule.keep).unwrap_or(usize::MAX).max(1),
             every: every(&schedule.every)?,
         })
@@ -99,14 +99,19 @@ impl Keeper {
     }
 
     async fn go_on(&self, events: &Recorder) {
+        let publish =
+            |failure| record::publish(&self.data, &self.node_name, &self.schedule, failure);
+        publish(None).await;
         loop {
             match self.save_when_due().await {
                 Ok(saved) => {
                     LAST.set(time::now().as_second());
                     tracing::info!(file = %saved, "the cluster was backed up");
+                    publish(None).await;
                 }
                 Err(error) => {
                     self.complain(events, &error);
+                    publish(Some(format!("{error:#}"))).await;
                     tokio::time::sleep(self.every.min(RETRY_MAX)).await;
                 }
             }
@@ -135,16 +140,16 @@ impl Keeper {
     async fn save_when_due(&self) -> anyhow::Result<Location> {
         let last = self.found().await?.pop().map(|(last, _)| last);
         tokio::time::sleep(self.wait(last, time::now())).await;
-        let file = self.folder.join(&time::now().strftime(NAME).to_string());
-        if let Location::File(folder) = &self.folder {
+        let file = self.schedule.folder.join(&time::now().strftime(NAME).to_string());
+        if let Location::File(folder) = &self.schedule.folder {
             let made = tokio::fs::create_dir_all(folder).await;
             made.with_context(|| format!("cannot create {}", folder.display()))?;
         }
-        super::save(&self.data, &file, &self.s3).await?;
+        super::save(&self.data, &file, &self.schedule.s3).await?;
         let found = self.found().await?;
         for (_, old) in &found[..found.len().saturating_sub(self.keep)] {
             // Who may not delete, as with a lock against ransomware, still has a new backup.
-            if let Err(error) = self.folder.join(old).remove(&self.s3).await {
+            if let Err(error) = self.schedule.folder.join(old).remove(&self.schedule.s3).await {
                 tracing::warn!("cannot remove an old backup: {error:#}");
             }
         }
@@ -161,8 +166,11 @@ impl Keeper {
 
     /// Times and names of the backups that are there, the oldest first.
     pub(super) async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
-        let names = self.folder.list(&self.s3).await?.into_iter();
+        let names = self.schedule.folder.list(&self.schedule.s3).await?.into_iter();
         let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
+        // Those from a clock that was ahead would count as the newest, and displace all later ones.
+        let latest = time::now().as_second() + CLOCK_SKEW_SECONDS;
+        found.retain(|(made, _)| made.as_second() <= latest);
         found.sort_unstable();
         Ok(found)
     }
@@ -187,7 +195,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let schedule = Schedule {
             folder: Location::File(folder.path().join("backups")),
-            s3: Variables::new(),
+            s3: super::super::Variables::new(),
             every: "1h30m".into(),
             keep: 2,
         };
@@ -197,6 +205,7 @@ mod tests {
         for name in ["cluster-20260102T110000Z.tar", "cluster-20260102T100000Z.tar", "other.tar"] {
             std::fs::write(folder.path().join("backups").join(name), "").unwrap();
         }
+        std::fs::write(folder.path().join("backups/cluster-29990101T000000Z.tar"), "").unwrap();
         let found = keeper.found().await.unwrap();
         assert_eq!(found.len(), 2);
         let now: Timestamp = "2026-01-02T12:00:00Z".parse().unwrap();

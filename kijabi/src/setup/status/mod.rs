@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::ListParams;
@@ -21,11 +22,11 @@ use serde::Serialize;
 use super::identity::{NodeIdentity, REFUSED};
 use super::settings::Settings;
 use super::{address, api_client, expiry, init, layout, rotation, say, token};
-use crate::backup::cluster::LastBackup;
+use crate::backup::cluster::{LastBackup, record as backups};
 use crate::cli::machine as flags;
 use crate::member::survey::Survey;
 use crate::run::servers::Servers;
-use crate::run::{down, up};
+use crate::run::{down, fence, floating, key_sync, machine, up};
 
 /// How long an API server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -39,6 +40,7 @@ struct Report {
     /// `None` on a worker.
     store: Option<Survey>,
     api_servers: Vec<ApiServer>,
+    floating_address: Option<Floating>,
     /// All nodes, or on a worker its own; `None` if no API server can tell.
     nodes: Option<Vec<NodeState>>,
     /// The one that ends first.
@@ -60,6 +62,8 @@ struct Machine {
     version: &'static str,
     /// `None` if it does not run.
     pid: Option<i32>,
+    /// Why its last run has failed.
+    last_error: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -68,6 +72,16 @@ struct ApiServer {
     ready: bool,
     /// `None` if it does not answer.
     version: Option<String>,
+    /// Why it does not.
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Floating {
+    #[serde(flatten)]
+    server: ApiServer,
+    /// The machine that its Lease names.
+    holder: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -117,10 +131,20 @@ impl Report {
             let servers = api_servers(data, settings).await;
             (nodes(data, settings, &servers).await, servers)
         };
-        let (store, (nodes, api_servers), last_backup) =
-            tokio::join!(store, api, LastBackup::find(data, settings));
-        let is_served = nodes.is_some() && settings.is_some() && !is_worker;
-        let rotation = if is_served { soon(rotation::in_progress(data)).await } else { None };
+        let keys = async { key_sync::check(data, settings?).await.err() };
+        let (store, (nodes, api_servers), last_backup, floating_address, old_keys) = tokio::join!(
+            store,
+            api,
+            LastBackup::find(data, settings),
+            floating_address(data, settings),
+            keys
+        );
+        let (rotation, of_backups) = if nodes.is_some() && settings.is_some() && !is_worker {
+            let of_backups = async { backups::problem(data, &token::client(data).await?).await };
+            tokio::join!(soon(rotation::in_progress(data)), soon(of_backups))
+        } else {
+            (None, None)
+        };
         let certificates = expiry::all(data);
         let first = certificates.iter().min_by_key(|certificate| certificate.not_after);
         let mut report = Self {
@@ -131,9 +155,11 @@ impl Report {
                 role: if is_worker { "worker" } else { "control-plane" },
                 version: env!("CARGO_PKG_VERSION"),
                 pid: down::running(data).map(|pid| pid.as_raw_nonzero().get()),
+                last_error: std::fs::read_to_string(data.join(machine::LAST_ERROR)).ok(),
             },
             store,
             api_servers,
+            floating_address,
             nodes,
             certificate: first.map(|it| Certificate {
                 file: it.path.strip_prefix(data).unwrap_or(&it.path).display().to_string(),
@@ -145,23 +171,48 @@ impl Report {
             rotation: rotation.flatten(),
             problems: Vec::new(),
         };
-        let mut found: Vec<String> = Vec::new();
+        let mut found = Vec::from_iter(expiry::clock_problem(&certificates));
+        found.extend(old_keys.map(|error| error.to_string()));
+        found.extend(report.problems_of_machine(data, settings).await);
+        found.extend(problems::find(&report, settings));
+        found.extend(problems::of_certificates(&certificates));
+        found.extend(of_backups.flatten());
+        if let Err(fenced) = fence::check(data) {
+            // The other remedies are for a machine that is part of the cluster.
+            found = vec![fenced.to_string()];
+        }
+        (report.healthy, report.problems) = (found.is_empty(), found);
+        Ok(report)
+    }
+
+    /// What is wrong with its address and its credentials.
+    async fn problems_of_machine(&self, data: &Path, settings: Option<&Settings>) -> Vec<String> {
+        let (is_worker, mut found) = (self.store.is_none(), Vec::new());
         found.extend(settings.and_then(|it| address::check(it).err()).map(|it| it.to_string()));
         let keys = layout::check_keys(data, settings.is_some());
         found.extend(keys.err().filter(|_| !is_worker).map(|it| it.to_string()));
-        if let Some(server) = report.api_servers.iter().find(|server| server.ready)
+        if let Some(server) = self.api_servers.iter().find(|server| server.ready)
             && is_worker
-            && report.nodes.is_none()
+            && self.nodes.is_none()
         {
             let identity = NodeIdentity::new(data);
             let refused = tokio::time::timeout(ANSWER_MAX, identity.is_refused(server.address));
             found.extend((refused.await == Ok(true)).then(|| REFUSED.to_owned()));
         }
-        found.extend(problems::find(&report, settings));
-        found.extend(problems::of_certificates(&certificates));
-        (report.healthy, report.problems) = (found.is_empty(), found);
-        Ok(report)
+        found
     }
+}
+
+async fn floating_address(data: &Path, settings: Option<&Settings>) -> Option<Floating> {
+    let address = (settings?.cluster.floating_address?, settings?.plane().ok()?.bind_port);
+    let ca_pem = NodeIdentity::new(data).ca_pem().unwrap_or_default();
+    let lease = async {
+        let leases = Api::<Lease>::namespaced(token::client(data).await?, "kube-system");
+        anyhow::Ok(leases.get(floating::LEASE).await?)
+    };
+    let (server, lease) = tokio::join!(api_server(address.into(), &ca_pem), soon(lease));
+    let holder = lease.and_then(|it| Some(it.spec?.holder_identity?.split_once('_')?.0.to_owned()));
+    Some(Floating { server, holder })
 }
 
 async fn api_servers(data: &Path, settings: Option<&Settings>) -> Vec<ApiServer> {
@@ -175,12 +226,16 @@ async fn api_servers(data: &Path, settings: Option<&Settings>) -> Vec<ApiServer>
 }
 
 async fn api_server(address: SocketAddr, ca_pem: &str) -> ApiServer {
-    let Ok(client) = api_client(address, Some(ca_pem), AuthInfo::default()) else {
-        return ApiServer { address, ready: false, version: None };
+    let client = api_client(address, Some(ca_pem), AuthInfo::default());
+    let ready = async { soon(init::is_ready(client.as_ref().ok()?)).await };
+    let version = async {
+        let client = client.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+        let answer = tokio::time::timeout(ANSWER_MAX, client.apiserver_version()).await;
+        anyhow::Ok(answer.ok().context("timed out")??.git_version)
     };
-    let (ready, version) =
-        tokio::join!(soon(init::is_ready(&client)), soon(client.apiserver_version()));
-    ApiServer { address, ready: ready.is_some(), version: version.map(|it| it.git_version) }
+    let (ready, version) = tokio::join!(ready, version);
+    let error = version.as_ref().err().map(|error| error.root_cause().to_string());
+    ApiServer { address, ready: ready.is_some(), version: version.ok(), error }
 }
 
 async fn soon<T, E>(answer: impl Future<Output = Result<T, E>>) -> Option<T> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Report;
+use super::{Floating, Report};
 use crate::member::survey::{Member, Survey};
 
 pub(super) fn text(report: &Report) -> String {
@@ -18,7 +18,7 @@ pub(super) fn text(report: &Report) -> String {
     if let Some(store) = &report.store {
         add("Store:", summary(store));
         for member in &store.members {
-            add("", row(member));
+            add("", row(member, store.lag(member)));
         }
     }
     for (index, server) in report.api_servers.iter().enumerate() {
@@ -29,6 +29,11 @@ pub(super) fn text(report: &Report) -> String {
         };
         let head = if index == 0 { "API servers:" } else { "" };
         add(head, format!("{:<22} {state}", server.address.to_string()));
+    }
+    if let Some(Floating { server, holder }) = &report.floating_address {
+        let state = if server.ready { "ready" } else { "not ready" };
+        let holder = holder.as_ref().map(|name| format!("Lease of {name}")).unwrap_or_default();
+        add("Floating:", format!("{:<22} {state:<10} {holder}", server.address.to_string()));
     }
     let nodes = report.nodes.as_ref().map(|nodes| {
         let ready = nodes.iter().filter(|node| node.ready).count();
@@ -61,10 +66,11 @@ fn summary(store: &Survey) -> String {
     }
 }
 
-fn row(member: &Member) -> String {
+fn row(member: &Member, lag: Option<u64>) -> String {
     let name = if member.name.is_empty() { "(unstarted)" } else { &member.name };
     let head = format!("{name:<12} {:<16} {:<26}", member.id, member.peer_urls.join(","));
-    let Some(status) = &member.status else { return format!("{head} no answer") };
+    let Some(lag) = lag else { return format!("{head} no answer") };
+    let Some(status) = &member.status else { return format!("{head} starting  lag {lag}") };
     let role = match (status.is_leader, member.is_learner) {
         (true, _) => "leader",
         (_, true) => "learner",
@@ -75,5 +81,5 @@ fn row(member: &Member) -> String {
         0 => String::new(),
         quota => format!(" of {quota}"),
     };
-    format!("{head} {role:<8}  lag {}  {size:.1}{quota} MiB", status.lag)
+    format!("{head} {role:<8}  lag {lag}  {size:.1}{quota} MiB")
 }

@@ -21,19 +21,30 @@ const NAMES_MAX: usize = 10;
 pub(super) fn find(report: &Report, settings: Option<&Settings>) -> Vec<String> {
     let mut found = Vec::new();
     if report.machine.pid.is_none() {
-        found.push("kijabi is not running on this machine: systemctl start kijabi".to_owned());
+        let why = report.machine.last_error.as_ref().map(|why| format!("it failed with: {why}"));
+        let remedy = why.as_deref().unwrap_or("systemctl start kijabi");
+        found.push(format!("kijabi is not running on this machine: {remedy}"));
     }
     if let Some(store) = &report.store {
         found.extend(of_quorum(store));
+        found.extend(store.unidentified.iter().map(|(address, why)| {
+            format!("a store member runs at {address}, but cannot be asked: {}", with_hint(why))
+        }));
         let of_member = |member| of_member(member, store.has_quorum, settings);
         found.extend(store.members.iter().filter_map(of_member));
     }
     for server in report.api_servers.iter().filter(|server| !server.ready) {
         let address = server.address;
-        found.push(match server.version {
-            Some(_) => format!("API server {address} is not ready: see /readyz?verbose there"),
-            None => format!("API server {address} does not answer"),
+        found.push(match &server.error {
+            None => format!("API server {address} is not ready: see /readyz?verbose there"),
+            Some(why) => format!("API server {address} does not answer: {}", with_hint(why)),
         });
+    }
+    if let Some(floating) = report.floating_address.as_ref().filter(|it| !it.server.ready) {
+        found.push(format!(
+            "no API server is ready at the floating address {}; with a quorum it moves within 20 s",
+            floating.server.address
+        ));
     }
     let Some(nodes) = &report.nodes else {
         found.push("the nodes cannot be read from the API".to_owned());
@@ -53,14 +64,37 @@ pub(super) fn find(report: &Report, settings: Option<&Settings>) -> Vec<String> 
     found
 }
 
+/// Adds the likely cause to an error of TLS, which arrives as text.
+fn with_hint(error: &str) -> String {
+    let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
+    if has(&["not valid yet", "certificate expired", "CertificateExpired"]) {
+        format!("{error}; compare the clocks of both machines")
+    } else if has(&["UnknownIssuer", "UnknownCA", "BadSignature"]) {
+        format!(
+            "{error}; a machine that has missed a CA rotation needs `kijabi reset` and `kijabi join`"
+        )
+    } else {
+        error.to_owned()
+    }
+}
+
 fn of_quorum(store: &Survey) -> Option<String> {
     let (up, all) = store.voters();
     let state = match all {
         0 => "no store member answers".to_owned(),
         _ => format!("the store has no quorum: {up} of {all} members answer"),
     };
+    let place = store.most_advanced().filter(|_| up > 1);
+    let place = place.map(|best| format!(" on {}, with kijabi stopped on the others", best.name));
     (!store.has_quorum).then(|| {
-        format!("{state}; start the missing machines, or if they are lost for good: kijabi recover")
+        // Those that run may have a quorum, or be about to.
+        if !store.unidentified.is_empty() || up > all / 2 {
+            return state;
+        }
+        format!(
+            "{state}; start the missing machines, or if they are lost for good: kijabi recover{}",
+            place.unwrap_or_default()
+        )
     })
 }
 
@@ -78,13 +112,22 @@ fn of_member(member: &Member, has_quorum: bool, settings: Option<&Settings>) -> 
         }
     }
     let Some(status) = &member.status else {
+        if member.runs() {
+            return Some(format!("store member {name} runs, but does not serve clients yet"));
+        }
         let remedy = format!("; if its machine is lost for good: kijabi remove {name}");
         let remedy = if has_quorum && own.is_none() { remedy.as_str() } else { "" };
         return Some(format!("store member {name} does not answer{remedy}"));
     };
     let is_full =
         status.quota_bytes > 0 && status.size_bytes / FULL_PERCENT >= status.quota_bytes / 100;
-    if !status.alarms.is_empty() {
+    if status.alarms.iter().any(|alarm| alarm == "NOSPACE") {
+        Some(format!(
+            "store member {name} reports the alarm {}: delete objects, and it ends by itself; or raise \
+             quota-backend-bytes under store-args in machine.yaml, restart, and `etcdctl alarm disarm`",
+            status.alarms.join(", ")
+        ))
+    } else if !status.alarms.is_empty() {
         Some(format!("store member {name} reports the alarm {}", status.alarms.join(", ")))
     } else if is_full {
         Some(format!(

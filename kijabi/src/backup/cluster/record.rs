@@ -1,0 +1,96 @@
+//! What the machine that makes scheduled backups tells the others: its schedule, and how it fares.
+//!
+//! The record is a key of the store outside the Kubernetes API, because it decides where machines
+//! that join write the cluster's private keys. It counts while the Lease for backups exists.
+
+use std::path::Path;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use kijabi_client::time;
+use kube::{Api, Client};
+use serde::{Deserialize, Serialize};
+
+use super::schedule::OFFICE;
+use super::{Location, Variables, every, variables};
+use crate::member::Access;
+use crate::member::client::Client as StoreClient;
+use crate::setup::say;
+use crate::setup::settings::Schedule;
+
+const KEY: &str = "/kijabi/backup";
+/// Any machine with a schedule has taken the Lease by then.
+const VACANT_SECONDS: i64 = 60;
+/// A backup that takes longer hangs.
+const OVERDUE_SECONDS: u64 = 3_600;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    machine: String,
+    /// Without credentials.
+    schedule: Schedule,
+    /// When it was written, in seconds since 1970.
+    time: i64,
+    /// Why the last attempt has failed.
+    failure: Option<String>,
+}
+
+pub(super) async fn publish(data: &Path, machine: &str, of: &Schedule, failure: Option<String>) {
+    let schedule = Schedule { s3: Variables::new(), ..of.clone() };
+    let record =
+        Record { machine: machine.into(), schedule, time: time::now().as_second(), failure };
+    let written = async {
+        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        store.put(KEY.as_bytes(), serde_json::to_vec(&record)?, 0).await
+    };
+    if let Err(error) = written.await {
+        tracing::warn!("cannot record the state of backups: {error:#}");
+    }
+}
+
+async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
+    let store = StoreClient::connect(access).await?;
+    if store.get(&format!("/registry/leases/kube-system/{OFFICE}")).await?.is_none() {
+        return Ok(None);
+    }
+    Ok(store.get(KEY).await?.map(|text| serde_json::from_slice(&text)).transpose()?)
+}
+
+/// The cluster's schedule, for a machine that joins without one.
+pub(crate) async fn inherited(access: &Access) -> anyhow::Result<Option<Schedule>> {
+    let Some(Record { mut schedule, .. }) = load(access).await? else { return Ok(None) };
+    let folder = &schedule.folder;
+    if matches!(folder, Location::Object { .. }) {
+        schedule.s3 = variables();
+        if schedule.s3.is_empty() || schedule.s3.contains_key("AWS_SESSION_TOKEN") {
+            say(format_args!(
+                "[join] this machine will make no backups to {folder}: it was given no lasting AWS_ \
+                 variables. Copy `backup` from another machine's machine.yaml"
+            ));
+            return Ok(None);
+        }
+    }
+    say(format_args!("[join] this machine takes part in the backups to {folder}"));
+    Ok(Some(schedule))
+}
+
+/// What is wrong with the scheduled backups, and what to do.
+pub(crate) async fn problem(data: &Path, client: &Client) -> anyhow::Result<Option<String>> {
+    let Some(record) = load(&Access::of_machine(data)).await? else { return Ok(None) };
+    let lease = Api::<Lease>::namespaced(client.clone(), "kube-system").get_opt(OFFICE).await?;
+    let Some(renewed) = lease.and_then(|it| it.spec?.renew_time) else { return Ok(None) };
+    let Record { machine, schedule, time: written, failure } = record;
+    let (now, folder) = (time::now().as_second(), &schedule.folder);
+    let patience = every(&schedule.every)?.as_secs().saturating_add(OVERDUE_SECONDS);
+    Ok(if now - renewed.0.as_second() > VACANT_SECONDS {
+        Some(format!(
+            "no machine makes the backups to {folder} that {machine} made: set `backup` under \
+             control-plane in machine.yaml and restart kijabi; to do without: kubectl -n kube-system \
+             delete lease {OFFICE}"
+        ))
+    } else if let Some(why) = failure {
+        Some(format!("the last scheduled backup on {machine} failed: {why}"))
+    } else {
+        let is_overdue = u64::try_from(now - written).is_ok_and(|age| age > patience);
+        is_overdue.then(|| format!("the scheduled backup on {machine} is overdue: check {folder}"))
+    })
+}
