@@ -6,6 +6,7 @@ declare -A packages=(
     [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server"
     [browser]="chromium fonts-dejavu-core"
     [monitoring]="prometheus skopeo"
+    [clocks]="libfaketime"
     [figures]="iperf3 dnsperf"
     [prove]="libfaketime"
     [check]="etcd-server etcd-client nftables iproute2 busybox openssl curl"

@@ -48,7 +48,6 @@ def test_a_whole_cluster(debian):
     assert marks(m1) == ["before"] and m1.file("store/member.replaced").is_dir()
     typed(m2, "kijabi reset")
     m2.paste(*join_lines(typed(m1, "--print-join-command")))
-    typed(w2, "systemctl restart")
     m1.wait_healthy(m1, m2, w1, w2)
 
     new = debian("new")
