@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use kijabi_proto::WATCH_LINGER_MS;
 use kijabi_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -42,6 +44,9 @@ pub struct FeedItem {
     pub revision: Revision,
 }
 
+/// The calls to KMS plugins for the seeds of one response. As `Shared`, it is `Sync` and `Debug`.
+type Learning = Shared<BoxFuture<'static, Result<(), StoreError>>>;
+
 /// An open watch.
 #[derive(Debug)]
 pub struct Feed {
@@ -51,6 +56,8 @@ pub struct Feed {
     record: fn(&Client, KeyValue) -> Record,
     /// Changes of a revision whose other fragments are still to come.
     partial: Vec<KeyEvent>,
+    /// A response that has left the stream and is not delivered yet.
+    received: Option<(WatchResponse, Option<Learning>)>,
 }
 
 impl Feed {
@@ -95,7 +102,7 @@ impl Feed {
         };
         let responses = client.members.call(send).await?;
         let (client, record) = (client.clone(), Client::record);
-        Ok(Self { requests, responses, client, record, partial: Vec::new() })
+        Ok(Self { requests, responses, client, record, partial: Vec::new(), received: None })
     }
 
     /// For a reader that keeps no change: they are slices of the store's responses, not copies.
@@ -111,8 +118,18 @@ impl Feed {
     }
 
     /// The next changes or progress. An error ends the feed.
+    ///
+    /// Cancel safe: the next call continues with the same response and the same call to a KMS plugin.
     pub async fn next(&mut self) -> Result<FeedItem, StoreError> {
         loop {
+            if let Some((_, Some(learning))) = &self.received {
+                learning.clone().await?;
+            }
+            if let Some((response, _)) = self.received.take()
+                && let Some(item) = self.take(response)?
+            {
+                return Ok(item);
+            }
             let Some(response) = self.responses.message().await? else {
                 return Err(StoreError::Unavailable("the watch stream ended".into()));
             };
@@ -122,11 +139,12 @@ impl Feed {
             if response.created {
                 continue;
             }
-            let events = response.events.iter();
-            self.client.learn(sealed(events.filter_map(|event| event.kv.as_ref()))).await?;
-            if let Some(item) = self.take(response)? {
-                return Ok(item);
-            }
+            let values = sealed(response.events.iter().filter_map(|event| event.kv.as_ref()));
+            let learning = (!values.is_empty()).then(|| {
+                let client = self.client.clone();
+                async move { client.learn(values).await }.boxed().shared()
+            });
+            self.received = Some((response, learning));
         }
     }
 
