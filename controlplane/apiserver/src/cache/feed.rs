@@ -92,7 +92,14 @@ impl WatchCache {
         }
         let (history, now) = storage::history(&self.client).await?;
         let past = history.max(Revision(now.0 - CACHE_PAST_REVISIONS_MAX)).min(now);
-        self.catch_up(self.list(Some(past)).await?, now).await
+        let replayed = async { self.catch_up(self.list(Some(past)).await?, now).await };
+        match replayed.await {
+            // Earlier states may be encrypted with a key that the KMS has retired since.
+            Err(StoreError::Unavailable(_)) if self.client.encryption().is_some() => {
+                self.list(None).await
+            }
+            state => state,
+        }
     }
 
     /// The objects at one revision: the present one if none is given.
