@@ -450,7 +450,7 @@ fn filters(
                 registry: registry.clone(),
                 authorizer: backend.authorizer.clone(),
             },
-            health: checks::health(registry, &bootstrap.done, definitions, shutdown),
+            health: checks::health(config, registry, &bootstrap.done, definitions, shutdown),
             pages: crate::zpages::Pages::new(config.flags.clone()),
             metrics,
         },

@@ -14,6 +14,10 @@ use parking_lot::Mutex;
 use crate::exchange::{self, Response};
 use crate::request::Query;
 
+/// The check of KMS plugins. `/healthz` has it but not `/livez`: a restart would not help, and would
+/// lose the seeds that are known.
+pub(crate) const KMS_PROVIDERS: &str = "kms-providers";
+
 /// One thing that can be well or not.
 pub struct Check {
     /// The name, such as `etcd`.
@@ -96,7 +100,11 @@ impl Health {
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         let endpoint = parts.next()?;
         let endpoint = ["healthz", "livez", "readyz"].into_iter().find(|one| *one == endpoint)?;
-        let asked = |check: &&Check| check.live || endpoint == "readyz";
+        let asked = |check: &&Check| {
+            check.live
+                || endpoint == "readyz"
+                || (endpoint, check.name) == ("healthz", KMS_PROVIDERS)
+        };
         match parts.next() {
             None => Some(self.all(endpoint, query, asked).await),
             Some(name) => {

@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use kijabi_common::tasks::Shutdown;
 
-use crate::health::{Check, Health};
+use crate::Config;
+use crate::health::{Check, Health, KMS_PROVIDERS};
 use crate::registry::Registry;
 
 pub(super) fn health(
+    config: &Config,
     registry: &Arc<Registry>,
     bootstrapped: &Arc<AtomicBool>,
     definitions: &Arc<AtomicBool>,
@@ -52,9 +54,16 @@ pub(super) fn health(
     let running = move || -> BoxFuture<'static, Result<(), String>> {
         Box::pin(std::future::ready(owner.check()))
     };
-    Health::new(vec![
-        check("etcd", true, etcd.clone()),
-        check("etcd-readiness", false, etcd),
+    let mut checks = vec![check("etcd", true, etcd.clone()), check("etcd-readiness", false, etcd)];
+    if let Some(encryption) = registry.client().encryption()
+        && (config.encryption_provider_config_reloads || encryption.has_plugins())
+    {
+        let plugins = move || -> BoxFuture<'static, Result<(), String>> {
+            Box::pin(std::future::ready(encryption.check_plugins()))
+        };
+        checks.push(check(KMS_PROVIDERS, false, plugins));
+    }
+    checks.extend([
         check("informer-sync", false, synced),
         check("poststarthook/bootstrap-controller", true, system.clone()),
         check("poststarthook/rbac/bootstrap-roles", false, system.clone()),
@@ -63,5 +72,6 @@ pub(super) fn health(
         check("poststarthook/start-system-namespaces-controller", true, system),
         check("tasks", true, running),
         check("shutdown", false, not_stopping),
-    ])
+    ]);
+    Health::new(checks)
 }

@@ -166,19 +166,25 @@ impl Encryption {
 
     /// Asks plugins for what is needed to read encrypted values, each behind its key.
     pub(super) async fn learn(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
-        let rules = self.rules.read().clone();
-        for (key, value) in values {
-            let Some(found) = rule(&rules, &key) else { continue };
-            for provider in &found.providers {
-                if let Key::Plugin(plugin) = &provider.key
-                    && value.starts_with(&provider.prefix)
-                {
-                    let learnt = plugin.learn(value.slice(provider.prefix.len()..)).await;
-                    learnt.map_err(StoreError::Unavailable)?;
-                }
+        loop {
+            let rules = self.rules.read().clone();
+            learn(&rules, &values).await?;
+            // The plugins of a configuration that was loaded meanwhile know no seeds.
+            if Arc::ptr_eq(&rules, &self.rules.read()) {
+                return Ok(());
             }
         }
-        Ok(())
+    }
+
+    pub(crate) fn has_plugins(&self) -> bool {
+        plugins(&self.rules.read()).next().is_some()
+    }
+
+    /// An error that names the first KMS plugin that is not healthy.
+    pub(crate) fn check_plugins(&self) -> Result<(), String> {
+        plugins(&self.rules.read()).enumerate().try_for_each(|(index, plugin)| {
+            plugin.health().map_err(|why| format!("kms-provider-{index}: {why}"))
+        })
     }
 
     /// What was stored at `key`; `None` if no provider can read it.
@@ -209,6 +215,28 @@ impl Encryption {
         }
         None
     }
+}
+
+fn plugins(rules: &[Rule]) -> impl Iterator<Item = &Plugin> {
+    rules.iter().flat_map(|rule| &rule.providers).filter_map(|provider| match &provider.key {
+        Key::Plugin(plugin) => Some(&**plugin),
+        Key::Nothing | Key::Own(_) => None,
+    })
+}
+
+async fn learn(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+    for (key, value) in values {
+        let Some(found) = rule(rules, key) else { continue };
+        for provider in &found.providers {
+            if let Key::Plugin(plugin) = &provider.key
+                && value.starts_with(&provider.prefix)
+            {
+                let learnt = plugin.learn(value.slice(provider.prefix.len()..)).await;
+                learnt.map_err(StoreError::Unavailable)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Gives plugins some time, so that writes do not fail while they say what their keys are. Whether all

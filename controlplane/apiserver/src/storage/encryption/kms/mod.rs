@@ -42,9 +42,9 @@ const SEED: i32 = 1;
 const SOURCE_BYTES_MAX: usize = 1_024;
 /// Seeds that are remembered; there is one for each start of a server and each key of the plugin.
 const SEEDS_MAX: usize = 10_000;
-/// How often the plugin is asked for its key.
-const PERIOD: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_secs(10);
+/// How often the plugin is asked for its key and health. kube-apiserver caches a health check as long.
+const PERIOD: Duration = Duration::from_secs(20);
+const RETRY: Duration = Duration::from_secs(3);
 /// How long a seed is written with after the plugin has last confirmed its key.
 const SEED_LIFE: Duration = Duration::from_secs(180);
 
@@ -55,6 +55,7 @@ pub(super) struct Plugin {
     timeout: Duration,
     own: watch::Sender<Option<Own>>,
     seeds: Mutex<HashMap<Source, Arc<Seed>>>,
+    health: Mutex<Result<(), String>>,
 }
 
 /// What new objects are encrypted with.
@@ -135,7 +136,9 @@ impl Plugin {
         endpoint: &str,
         timeout: Duration,
     ) -> Result<Arc<Self>, String> {
-        let endpoint = Endpoint::from_shared(endpoint.to_owned()).map_err(|why| why.to_string())?;
+        // The name of an abstract socket begins with a zero byte, which is written as `@`.
+        let endpoint = endpoint.replacen("unix:///@", "unix://\0", 1);
+        let endpoint = Endpoint::from_shared(endpoint).map_err(|why| why.to_string())?;
         let channel = endpoint
             .origin(http::Uri::from_static("http://localhost"))
             .connect_timeout(timeout)
@@ -146,6 +149,7 @@ impl Plugin {
             timeout,
             own: watch::Sender::new(None),
             seeds: Mutex::default(),
+            health: Mutex::new(Err("it has not answered yet".into())),
         });
         tasks::detach("kms", Self::keep(Arc::downgrade(&plugin)));
         Ok(plugin)
@@ -157,12 +161,21 @@ impl Plugin {
             let outcome = panics::catch_async("kms", plugin.refresh()).await;
             let outcome = outcome.unwrap_or_else(|panic| Err(panic.to_string()));
             let pause = if outcome.is_ok() { PERIOD } else { RETRY };
-            if let Err(why) = outcome {
+            let before = std::mem::replace(&mut *plugin.health.lock(), outcome.clone());
+            if outcome != before
+                && let Err(why) = outcome
+            {
                 tracing::error!(plugin = plugin.name, why, "the KMS plugin is not healthy");
             }
             drop(plugin);
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// The outcome of the last request for its status.
+    pub(super) fn health(&self) -> Result<(), String> {
+        let outcome = self.health.lock().clone();
+        outcome.map_err(|why| format!("kmsv2 Provider {} is not healthy, error: {why}", self.name))
     }
 
     /// Waits until objects can be encrypted.
