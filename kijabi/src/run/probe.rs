@@ -71,8 +71,10 @@ impl Probe {
                 return Health::Gone;
             }
         };
-        // `etcd-readiness` makes the same read of the store.
-        let request = http::Request::get("/readyz?exclude=etcd").body(Vec::new());
+        // `etcd-readiness` makes the same read of the store. An outage of the KMS strikes all servers, and
+        // must not take the floating address from them.
+        let request =
+            http::Request::get("/readyz?exclude=etcd&exclude=kms-providers").body(Vec::new());
         let request = request.expect("a path is a URI");
         match client.request_text(request).await {
             Ok(_) => Health::Ready,
