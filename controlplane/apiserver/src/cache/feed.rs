@@ -1,8 +1,9 @@
 //! Keeps a cache fresh: one listing, then one watch, for as long as the server lives.
 //!
 //! Owns: how far into the past a cache begins, and what happens when the watch breaks. Must not know:
-//! who reads the cache. A broken watch goes on where it was; only when that revision is compacted is
-//! the cache filled anew, which ends its watchers because they may have missed something.
+//! who reads the cache. A broken watch goes on where it was; only when that revision is compacted or
+//! a member was corrupt is the cache filled anew, which ends its watchers because they may have missed
+//! something.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,6 +45,7 @@ impl WatchCache {
         let mut filled = self.is_begun.swap(false, Ordering::Relaxed);
         // An outage is logged once, not for each try.
         let mut failed_at = None;
+        let mut corruptions = self.client.corruptions();
         loop {
             self.rest().await;
             let before = self.revision();
@@ -67,6 +69,9 @@ impl WatchCache {
                 retries.reset();
             }
             tokio::time::sleep(retries.failed()).await;
+            // What a corrupt member sent before it found out may be wrong.
+            let known = std::mem::replace(&mut corruptions, self.client.corruptions());
+            filled &= known == corruptions;
         }
     }
 

@@ -1,7 +1,8 @@
 //! Connections to the members of one store, with TLS and failover.
 //!
 //! All requests go to one member, at first the one that is listed first, until a request fails in a
-//! way that another member might not: it is down, hung or has no leader. Then the next takes over.
+//! way that another member might not: it is down, hung, corrupt or has no leader. Then the next takes
+//! over.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +15,7 @@ use kijabi_store_client::{Dialer, Link, Txns, timeout_value};
 use prost::Message;
 use tonic::{Code, Response, Status};
 
-use super::StoreError;
+use super::{Client, StoreError};
 use crate::limits::{STORE_CONNECT_TIMEOUT, STORE_REQUEST_TIMEOUT, STORE_RESPONSE_BYTES_MAX};
 
 /// A resource that is kept in a store of its own, parsed from `group/resource#url;url`.
@@ -36,6 +37,19 @@ pub(super) struct Members {
     all: Vec<Member>,
     /// Modulo the number of members, the one in use.
     failovers: AtomicUsize,
+    corruptions: AtomicUsize,
+}
+
+impl Client {
+    /// How many requests were refused by a corrupt member.
+    pub(crate) fn corruptions(&self) -> usize {
+        self.members.corruptions.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether a member has refused a request, without applying it, because its data is corrupt.
+fn is_corrupt(status: &Status) -> bool {
+    status.code() == Code::DataLoss && status.message() == "etcdserver: corrupt cluster"
 }
 
 impl std::str::FromStr for StoreOverride {
@@ -68,7 +82,7 @@ impl Members {
             Ok(Member { link, txns })
         });
         let all = all.collect::<Result<_, StoreError>>()?;
-        Ok(Arc::new(Self { all, failovers: AtomicUsize::new(0) }))
+        Ok(Arc::new(Self { all, failovers: AtomicUsize::new(0), corruptions: AtomicUsize::new(0) }))
     }
 
     /// Sends one request, once, to the member in use.
@@ -81,23 +95,40 @@ impl Members {
         self.call_within(STORE_REQUEST_TIMEOUT, send).await
     }
 
-    /// The same for a method with one question and one answer, without a generated client.
+    /// Calls a method with one question and one answer, without a generated client.
     pub(super) async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
         question: &impl Message,
         limit: Duration,
     ) -> Result<A, Status> {
-        let timeout = timeout_value(limit);
-        Box::pin(self.call_within(limit, |member| {
-            member.link.unary(path, question, timeout, STORE_RESPONSE_BYTES_MAX)
+        Box::pin(self.call_intact(limit, |member| {
+            member.link.unary(path, question, timeout_value(limit), STORE_RESPONSE_BYTES_MAX)
         }))
         .await
     }
 
-    /// The same for a transaction that writes.
+    /// Sends a transaction that writes.
     pub(super) async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Status> {
-        Box::pin(self.call_within(STORE_REQUEST_TIMEOUT, |member| member.txns.send(request))).await
+        Box::pin(self.call_intact(STORE_REQUEST_TIMEOUT, |member| member.txns.send(request))).await
+    }
+
+    /// Sends a request to the member in use, and to the next ones as long as they are corrupt.
+    async fn call_intact<'a, T, F>(
+        &'a self,
+        limit: Duration,
+        send: impl Fn(&'a Member) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let mut others = self.all.len() - 1;
+        loop {
+            match self.call_within(limit, &send).await {
+                Err(status) if others > 0 && is_corrupt(&status) => others -= 1,
+                outcome => return outcome,
+            }
+        }
     }
 
     /// `limit` covers the wait for a connection.
@@ -116,9 +147,15 @@ impl Members {
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded("context deadline exceeded"),
         };
+        if is_corrupt(&status) {
+            self.corruptions.fetch_add(1, Ordering::Relaxed);
+        }
         let is_of_transport = std::error::Error::source(&status).is_some();
         if is_of_transport
-            || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+            || matches!(
+                status.code(),
+                Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::DataLoss
+            )
         {
             // Requests that fail together advance by one member.
             self.failovers.fetch_max(turn + 1, Ordering::Relaxed);
