@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::policy::{Level, Scope, Stage};
 use super::{Asked, Audit};
 use crate::body;
-use crate::exchange::{Response, Warnings};
+use crate::exchange::{self, Response, Warnings};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::user::{User, user_info};
@@ -142,14 +142,15 @@ impl Record {
         object
     }
 
-    /// Logs the answer; of a stream its beginning, and its end when it is there.
-    pub(crate) async fn answered(
-        mut self,
-        notes: &Warnings,
-        is_stream: bool,
-        mut response: Response,
-    ) -> Response {
+    /// The client has left before the answer. What it asked for may have been done.
+    pub(crate) fn abandoned(mut self, notes: &Warnings) {
         self.remarks(notes);
+        let why = "request did not complete within requested timeout - context canceled";
+        self.set_status(&exchange::error(&ApiError::timeout(why, 0)));
+        self.log(Stage::ResponseComplete);
+    }
+
+    fn set_status(&mut self, response: &Response) {
         let mut status = json!({"metadata": {}, "code": response.status().as_u16()});
         if let Some(error) = response.extensions().get::<ApiError>() {
             status = serde_json::to_value(error.status()).unwrap_or(status);
@@ -159,9 +160,20 @@ impl Record {
             }
         }
         self.event.insert("responseStatus".into(), status);
+    }
+
+    /// Logs the answer; of a stream its beginning, and its end when it is there.
+    pub(crate) async fn answered(
+        mut self,
+        notes: &Warnings,
+        is_stream: bool,
+        mut response: Response,
+    ) -> Response {
+        self.remarks(notes);
+        self.set_status(&response);
         if is_stream && response.status().is_success() {
             self.log(Stage::ResponseStarted);
-            let end = End(Some(self));
+            let end = End(self, Stage::ResponseComplete);
             return response.map(|body| {
                 let pieces = body.into_data_stream();
                 body::stream(futures::StreamExt::map(pieces, move |piece| {
@@ -170,18 +182,19 @@ impl Record {
                 }))
             });
         }
-        if self.scope.level == Level::RequestResponse
+        let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
+        let mut end =
+            End(self, if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
+        if end.0.scope.level == Level::RequestResponse
             && response.body().size_hint().exact().is_some()
         {
             let object;
             (response, object) = read(response).await;
             if let Some(object) = object {
-                let object = self.shown(object);
-                self.event.insert("responseObject".into(), object);
+                let object = end.0.shown(object);
+                end.0.event.insert("responseObject".into(), object);
             }
         }
-        let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
-        self.log(if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
         response
     }
 }
@@ -207,13 +220,11 @@ async fn read(response: Response) -> (Response, Option<Value>) {
     (http::Response::from_parts(parts, body::full(bytes)), object)
 }
 
-/// Logs the end of a stream when it is dropped.
-struct End(Option<Record>);
+/// Logs the last stage when it is dropped.
+struct End(Record, Stage);
 
 impl Drop for End {
     fn drop(&mut self) {
-        if let Some(record) = &mut self.0 {
-            record.log(Stage::ResponseComplete);
-        }
+        self.0.log(self.1);
     }
 }

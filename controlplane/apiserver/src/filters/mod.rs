@@ -87,7 +87,7 @@ impl Filters {
             let id = audit_id.to_str().unwrap_or_default();
             Asked::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
         });
-        let mut trail = Trail { asked, record: None };
+        let mut trail = Trail { asked, record: None, notes: warnings.clone() };
         let parsed = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let (response, info) = match parsed {
             Ok(info) => {
@@ -112,7 +112,7 @@ impl Filters {
                 (exchange::error(&refused), RequestInfo::default())
             }
         };
-        let response = match trail.record {
+        let response = match trail.record.take() {
             Some(record) => record.answered(&warnings, info.is_long_running(), response).await,
             None => response,
         };
@@ -237,6 +237,15 @@ fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
 struct Trail {
     asked: Option<Asked>,
     record: Option<Record>,
+    notes: Warnings,
+}
+
+impl Drop for Trail {
+    fn drop(&mut self) {
+        if let Some(record) = self.record.take() {
+            record.abandoned(&self.notes);
+        }
+    }
 }
 
 fn panicked(panic: &Panic, info: &RequestInfo, trail: &mut Trail) -> Response {
