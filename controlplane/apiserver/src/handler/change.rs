@@ -176,6 +176,7 @@ impl Handlers {
             return Ok((Plan::Keep(new), Reservation::none()));
         }
         let (call, dry_run) = (change.call, change.options.dry_run);
+        super::completion::begin_writes();
         if is_finished(&call.kind, &new, old) {
             let plan = if dry_run { Plan::DryRun(new) } else { Plan::Remove(new) };
             return Ok((plan, Reservation::none()));

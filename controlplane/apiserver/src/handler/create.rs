@@ -151,6 +151,7 @@ impl Handlers {
             return Err(ApiError::generic(text));
         }
         let lease = self.registry().lease(&call.kind).await?;
+        super::completion::begin_writes();
         let taken = self.admission().reserve(&attributes, &mut object).await?;
         let prepared = match self.prepare_write(call, &name, object).await {
             Ok(prepared) => prepared,

@@ -9,6 +9,7 @@ mod binding;
 mod budget;
 mod change;
 mod collection;
+mod completion;
 mod components;
 mod converted_fields;
 mod create;
@@ -219,9 +220,11 @@ impl ResourceHandler for Handlers {
         let kept = self.registry().history();
         let author =
             kept.and_then(|_| history::author(&request.user, &request.info, &request.headers));
-        Box::pin(on_behalf(author, async move {
+        let must_complete = completion::is_needed(&request.info);
+        let work: BoxFuture<'static, Response> = Box::pin(on_behalf(author, async move {
             handlers.serve(request).await.unwrap_or_else(|error| exchange::error(&error))
-        }))
+        }));
+        if must_complete { Box::pin(completion::run(work)) } else { work }
     }
 }
 
