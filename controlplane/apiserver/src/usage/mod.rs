@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, Limited};
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use kijabi_meta::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
@@ -34,6 +35,9 @@ const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
 /// What nodes have said, by name, and when.
 type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
 
+/// When all nodes were asked, and the result.
+type Round = (Instant, Arc<Readings>);
+
 /// Gives the summary of a node that runs in this process, and has no address to be asked at.
 #[allow(clippy::type_complexity, reason = "this is its name")]
 pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>);
@@ -41,12 +45,12 @@ pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Sen
 pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
 
 /// The figures of the cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Usage {
     registry: Arc<Registry>,
     nodes: Nodes,
     local: LocalNodes,
-    last: tokio::sync::Mutex<Option<(Instant, Arc<Readings>)>>,
+    last: Arc<tokio::sync::Mutex<Option<Round>>>,
 }
 
 impl std::fmt::Debug for SummaryOf {
@@ -58,7 +62,7 @@ impl std::fmt::Debug for SummaryOf {
 impl Usage {
     /// Figures of the nodes in a registry.
     pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
-        Self { registry, nodes, local: Arc::default(), last: tokio::sync::Mutex::default() }
+        Self { registry, nodes, local: Arc::default(), last: Arc::default() }
     }
 
     pub(crate) fn local_nodes(&self) -> LocalNodes {
@@ -111,12 +115,23 @@ impl Usage {
 
     /// What the nodes say, asked anew if it is too long ago. Who comes meanwhile waits for the same.
     async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
-        let mut last = self.last.lock().await;
+        let mut last = self.last.clone().lock_owned().await;
         if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
             return Ok(readings.clone());
         }
         let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
         let nodes = self.objects("nodes", &Selection::default())?;
+        // It goes on if this client leaves, or one silent node would starve all impatient clients.
+        let this = self.clone();
+        let round = tasks::detach("node-usage", async move {
+            let readings = Arc::new(this.ask_all(nodes, &before).await);
+            *last = Some((clock::now(), readings.clone()));
+            readings
+        });
+        round.await.map_err(ApiError::internal)
+    }
+
+    async fn ask_all(&self, nodes: Vec<Value>, before: &Readings) -> Readings {
         let asked = futures::stream::iter(nodes).map(|node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             let before = before.get(&name).cloned();
@@ -132,9 +147,7 @@ impl Usage {
             }
         });
         let asked = asked.buffer_unordered(NODES_ASKED_MAX).filter_map(std::future::ready);
-        let readings: Arc<Readings> = Arc::new(asked.collect().await);
-        *last = Some((clock::now(), readings.clone()));
-        Ok(readings)
+        asked.collect().await
     }
 
     async fn ask(

@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -30,7 +31,7 @@ pub(crate) struct Keys {
     authority: String,
     objects: Arc<dyn Objects>,
     known: RwLock<Arc<Vec<Key>>>,
-    read: tokio::sync::Mutex<Option<Instant>>,
+    read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 /// A public key.
@@ -62,7 +63,7 @@ impl Keys {
             authority: issuer.certificate_authority.clone(),
             objects,
             known: RwLock::default(),
-            read: tokio::sync::Mutex::default(),
+            read: Arc::default(),
         })
     }
 
@@ -79,7 +80,7 @@ impl Keys {
     }
 
     /// Whether one of the keys has signed the token.
-    pub(super) async fn verify(&self, token: &Token<'_>) -> Result<bool, String> {
+    pub(super) async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<bool, String> {
         let id = token.header["kid"].as_str().unwrap_or_default();
         let has_signed = || {
             let known = self.known.read().clone();
@@ -99,12 +100,22 @@ impl Keys {
         Ok(has_signed())
     }
 
-    async fn refresh(&self) -> Result<(), String> {
-        let mut read = self.read.lock().await;
+    async fn refresh(self: &Arc<Self>) -> Result<(), String> {
+        let mut read = self.read.clone().lock_owned().await;
         if read.is_some_and(|at| clock::now().duration_since(at) < PAUSE) {
             return Ok(());
         }
         *read = Some(clock::now());
+        // It goes on if this client leaves: no other may cause a fetch during the pause.
+        let keys = self.clone();
+        let fetching = tasks::detach("issuer-keys-fetch", async move {
+            let _turn = read;
+            keys.fetch().await
+        });
+        fetching.await.map_err(|error| error.to_string())?
+    }
+
+    async fn fetch(&self) -> Result<(), String> {
         let found = self.ask(&self.discovery).await?;
         if found["issuer"] != self.issuer.as_str() {
             return Err(format!(
