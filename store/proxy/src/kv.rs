@@ -51,6 +51,26 @@ fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
+/// A write under way. Its ranges leave the cache when this is dropped: it may have been applied even
+/// if it has failed or its client has left.
+struct Writing<'a> {
+    kv: &'a KvService,
+    ranges: &'a [(&'a [u8], &'a [u8])],
+    revision: i64,
+}
+
+impl Writing<'_> {
+    fn done(&mut self, header: Option<&pb::ResponseHeader>) {
+        self.revision = revision(header);
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.kv.written(self.ranges.iter().copied(), self.revision);
+    }
+}
+
 // === impl KvService ===
 
 impl KvService {
@@ -233,11 +253,9 @@ impl Kv for KvService {
         self.check_key(&message.key)?;
         let key = message.key.clone();
         message.key = self.0.space.key(&key);
-        let answer = self.member().put(self.checked(&metadata, message)?).await;
-        // Also after an error: it may have been written.
-        let header = answer.as_ref().ok().and_then(|answer| answer.get_ref().header.as_ref());
-        self.written([(&key[..], &[][..])], revision(header));
-        let mut response = answer?.into_inner();
+        let mut writing = Writing { kv: self, ranges: &[(&key[..], &[][..])], revision: 0 };
+        let mut response = self.member().put(self.checked(&metadata, message)?).await?.into_inner();
+        writing.done(response.header.as_ref());
         self.0.space.strip_put(&mut response);
         Ok(Response::new(response))
     }
@@ -250,10 +268,10 @@ impl Kv for KvService {
         self.check_key(&message.key)?;
         let (key, end) = (message.key.clone(), message.range_end.clone());
         self.0.space.range(&mut message.key, &mut message.range_end);
-        let answer = self.member().delete_range(self.checked(&metadata, message)?).await;
-        let header = answer.as_ref().ok().and_then(|answer| answer.get_ref().header.as_ref());
-        self.written([(&key[..], &end[..])], revision(header));
-        let mut response = answer?.into_inner();
+        let mut writing = Writing { kv: self, ranges: &[(&key[..], &end[..])], revision: 0 };
+        let mut response =
+            self.member().delete_range(self.checked(&metadata, message)?).await?.into_inner();
+        writing.done(response.header.as_ref());
         self.0.space.strip_delete(&mut response);
         Ok(Response::new(response))
     }
@@ -265,13 +283,12 @@ impl Kv for KvService {
         let (metadata, _, asked) = request.into_parts();
         let mut message = asked.clone();
         self.0.space.txn(&mut message);
-        let answer = self.member().txn(self.checked(&metadata, message)?).await;
-        let header = answer.as_ref().ok().and_then(|answer| answer.get_ref().header.as_ref());
         let mut changed = Vec::new();
         let writes = touched(&asked, &mut changed);
+        let mut writing = Writing { kv: self, ranges: &changed, revision: 0 };
+        let mut response = self.member().txn(self.checked(&metadata, message)?).await?.into_inner();
         // What only reads makes no revision.
-        self.written(changed, if writes { revision(header) } else { 0 });
-        let mut response = answer?.into_inner();
+        writing.done(response.header.as_ref().filter(|_| writes));
         self.0.space.strip_txn(&mut response);
         Ok(Response::new(response))
     }

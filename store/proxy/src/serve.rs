@@ -132,9 +132,15 @@ impl Shared {
                 infallible(self.kv_server.clone().call(request).await)
             }
             path if PASSED_ON.iter().any(|service| path.starts_with(service)) => {
-                let response = relay(&self.members, request, self.send_bytes_max).await;
                 // Keys go with their lease, and who may read them changes with users and roles.
-                if path.ends_with("/LeaseRevoke") || path.starts_with("/etcdserverpb.Auth/") {
+                let outdates =
+                    path.ends_with("/LeaseRevoke") || path.starts_with("/etcdserverpb.Auth/");
+                // Also before, as the client may leave without the answer.
+                if outdates {
+                    self.kv.forget();
+                }
+                let response = relay(&self.members, request, self.send_bytes_max).await;
+                if outdates {
                     self.kv.forget();
                 }
                 response
