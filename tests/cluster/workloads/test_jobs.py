@@ -164,3 +164,25 @@ def test_ttl_after_finished_and_managed_by(api):
     api.jobs.patch("short", {"spec": {"ttlSecondsAfterFinished": 0}})
     api.jobs.wait_gone("short")
     assert not api.pods.list() and not api.jobs.get("foreign")["status"]
+
+
+def test_pods_whose_finalizer_cannot_be_removed_do_not_hold_up_the_others(api):
+    # More pods are refused than the controller patches at once.
+    count, free = 80, 8
+    api.jobs.create(
+        job("wide", container(), NOWHERE, completionMode="Indexed", completions=count, parallelism=count)
+    )
+    eventually(lambda: len(api.pods.list()) == count)
+    rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["pods"]}
+    policy = {
+        "matchConstraints": {
+            "resourceRules": [rule],
+            "objectSelector": {"matchLabels": {"job-name": "wide"}},
+        },
+        "validations": [{"expression": f"object.metadata.labels['{INDEX}'].endsWith('5')"}],
+    }
+    binding = {"policyName": "frozen", "validationActions": ["Deny"]}
+    api.validatingadmissionpolicies.create({"metadata": {"name": "frozen"}, "spec": policy})
+    api.validatingadmissionpolicybindings.create({"metadata": {"name": "frozen"}, "spec": binding})
+    api.jobs.patch("wide", {"spec": {"suspend": True}})
+    eventually(lambda: sum("finalizers" in pod["metadata"] for pod in api.pods.list()) == count - free)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
@@ -135,6 +135,8 @@ pub(crate) async fn release(
         }
     };
     let requests = stream::iter(pods.to_vec()).map(one);
-    requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT).try_collect::<()>().await?;
+    // A pod that is always refused must not keep the others from being released.
+    let outcomes = requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT);
+    outcomes.fold(Ok(()), |all, one| std::future::ready(Result::and(all, one))).await?;
     Ok(())
 }
