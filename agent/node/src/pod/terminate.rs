@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join, join_all};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kijabi_client::pods::is_terminal;
 
@@ -248,8 +248,9 @@ impl Shared {
             let (_, wanted) = find(it)?;
             Some(self.pre_stop(uid, pod, wanted, &it.id, grace))
         });
-        let (stopped, _) = join(try_join_all(apps), join_all(hooks)).await;
-        stopped.map_err(|error| error.to_string())?;
+        // One failure must not cancel the hooks and grace periods of the others.
+        let (stopped, _) = join(join_all(apps), join_all(hooks)).await;
+        stopped.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())?;
         sidecars.sort_by_key(|it| std::cmp::Reverse(find(it).map(|(index, _)| index)));
         for it in sidecars {
             let left = grace.saturating_sub(begun.elapsed()).max(GRACE_MIN);
