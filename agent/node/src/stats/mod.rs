@@ -121,7 +121,7 @@ impl Stats {
         if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < FRESH) {
             return Ok(sample.clone());
         }
-        let before = last.take().filter(|it| it.taken.elapsed() < BEFORE_MAX);
+        let before = last.clone().filter(|it| it.taken.elapsed() < BEFORE_MAX);
         let before = match before {
             Some(before) => before,
             None => {
