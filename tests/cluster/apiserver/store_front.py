@@ -14,7 +14,7 @@ class Front(grpc.GenericRpcHandler):
 
     def __init__(self, servers: Servers, store: str) -> None:
         self.answer: Callable[[bytes, bytes], bytes] = lambda _, response: response
-        self._is_corrupt, self._calls, self._lock = False, set(), threading.Lock()
+        self._is_corrupt, self._watches, self._lock = False, set(), threading.Lock()
         self._channel = servers.enter_context(
             grpc.insecure_channel(store.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
         )
@@ -24,11 +24,14 @@ class Front(grpc.GenericRpcHandler):
         servers.callback(server.stop, None)
 
     def report_corruption(self) -> None:
-        """Ends open calls and refuses new ones, as a member does whose data differs."""
+        """Ends watches and refuses new calls, as a member does whose data differs."""
         with self._lock:
             self._is_corrupt = True
-            for call in self._calls:
-                call.cancel()
+            for watch in self._watches:
+                watch.cancel()
+
+    def recover(self) -> None:
+        self._is_corrupt = False
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         def handle(requests: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
@@ -37,15 +40,12 @@ class Front(grpc.GenericRpcHandler):
             with self._lock:
                 if self._is_corrupt:
                     context.abort(grpc.StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
-                call = self._channel.stream_stream(details.method)(noted, wait_for_ready=True)
-                self._calls.add(call)
+                if details.method.endswith("/Watch"):
+                    self._watches.add(context)
             try:
-                for response in call:
+                for response in self._channel.stream_stream(details.method)(noted, wait_for_ready=True):
                     yield self.answer(last, response)
             except grpc.RpcError as error:
-                if self._is_corrupt:
-                    # Not UNAVAILABLE, which alone would make a client leave.
-                    context.abort(grpc.StatusCode.ABORTED, "etcdserver: server stopped")
                 context.abort(error.code(), error.details())
 
         return grpc.stream_stream_rpc_method_handler(handle)
