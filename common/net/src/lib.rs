@@ -5,3 +5,4 @@ pub mod gather;
 pub mod http;
 pub mod shares;
 pub mod tls;
+pub mod x509;

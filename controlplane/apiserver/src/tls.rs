@@ -207,7 +207,7 @@ fn identity_of(cert: &X509Certificate<'_>, der: &[u8]) -> PeerIdentity {
 }
 
 fn client_verifier(ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    tls::client_verifier(ca_pem.as_bytes()).map_err(failed)?.build().map_err(failed)
+    tls::optional_clients(ca_pem.as_bytes()).map_err(failed)
 }
 
 fn failed(error: impl std::fmt::Display) -> TlsError {

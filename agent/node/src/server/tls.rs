@@ -14,11 +14,8 @@ use crate::{Error, ServerConfig};
 pub(super) fn acceptor(config: &ServerConfig) -> Result<tokio_rustls::TlsAcceptor, Error> {
     let bad = |error: tls::Error| Error::Server(error.to_string());
     let ca = &config.client_ca;
-    let clients = tls::client_verifier(&tls::read(ca).map_err(bad)?)
-        .map_err(|error| bad(error.in_file(ca)))?
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| Error::Server(format!("{}: {error}", ca.display())))?;
+    let clients = tls::optional_clients(&tls::read(ca).map_err(bad)?)
+        .map_err(|error| bad(error.in_file(ca)))?;
     let identity = Identity::from_files(&config.cert, &config.key).map_err(bad)?;
     let server = tls::server(identity.resolver(), Some(clients), tls::ANY_HTTP);
     Ok(tokio_rustls::TlsAcceptor::from(Arc::new(server)))
@@ -29,7 +26,8 @@ pub(super) fn client(connection: &rustls::ServerConnection) -> Option<UserInfo> 
     let (_, cert) =
         x509_parser::parse_x509_certificate(connection.peer_certificates()?.first()?).ok()?;
     let subject = cert.subject();
-    let user = subject.iter_common_name().find_map(|it| it.as_str().ok())?;
+    // The last one counts, as in Go and at the API server.
+    let user = subject.iter_common_name().last()?.as_str().ok()?;
     let groups = subject.iter_organization().filter_map(|it| it.as_str().ok());
     let groups = groups.chain(["system:authenticated"]).map(str::to_owned).collect();
     Some(UserInfo { username: Some(user.to_owned()), groups: Some(groups), ..UserInfo::default() })

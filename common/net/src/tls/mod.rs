@@ -1,6 +1,7 @@
 //! TLS configurations of clients and servers, from PEM.
 
 mod trust;
+mod verify;
 
 use std::fmt::Display;
 use std::path::Path;
@@ -15,6 +16,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub use self::trust::Trust;
+use crate::x509::{Authorities, Unusable};
 
 /// ALPN: HTTP/2 only.
 pub const HTTP2: &[&str] = &["h2"];
@@ -60,8 +62,14 @@ impl Identity {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(Error::of)?;
-        Ok(Self(Arc::new(certified)))
+        let leaf = chain.first().ok_or_else(|| Error::of("found no certificate in PEM form"))?;
+        // rustls' own check that the key fits refuses X.509 version 1.
+        let (_, leaf) = x509_parser::parse_x509_certificate(leaf).map_err(Error::of)?;
+        let key = provider().key_provider.load_private_key(key).map_err(Error::of)?;
+        if key.public_key().is_some_and(|public| *public != *leaf.public_key().raw) {
+            return Err(Error::of("private key does not match public key"));
+        }
+        Ok(Self(Arc::new(CertifiedKey::new(chain, key))))
     }
 
     /// Presents this identity to every peer.
@@ -86,7 +94,8 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
 }
 
 fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(Error::of)
+    // The parser's errors quote the input.
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::of("found no private key in PEM form"))
 }
 
 fn alpn(protocols: &[&str]) -> Vec<Vec<u8>> {
@@ -99,9 +108,25 @@ pub fn client(
     identity: Option<Identity>,
     protocols: &[&str],
 ) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(provider());
-    let verifier = trust.verifier(&provider)?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    client_of(trust.authorities()?, identity, protocols)
+}
+
+/// The same for a bundle of CAs that is decoded already.
+pub fn client_trusting(
+    bundle: &[CertificateDer<'_>],
+    identity: Option<Identity>,
+    protocols: &[&str],
+) -> Result<ClientConfig, Error> {
+    client_of(Some(trust::extended(Authorities::default(), bundle)?), identity, protocols)
+}
+
+fn client_of(
+    authorities: Option<Arc<Authorities>>,
+    identity: Option<Identity>,
+    protocols: &[&str],
+) -> Result<ClientConfig, Error> {
+    let verifier = Arc::new(verify::Servers(authorities));
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(Error::of)?
         .dangerous()
@@ -114,7 +139,24 @@ pub fn client(
     Ok(config)
 }
 
-/// Begins a verifier of client certificates that the CAs in `ca_pem` have signed.
+/// Admits clients without a certificate, and those with one that the CAs in `ca_pem` have signed.
+pub fn optional_clients(ca_pem: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let (bundle, mut authorities) = (certificates(ca_pem)?, Authorities::default());
+    if bundle.is_empty() {
+        return Err(Error::of("found no CA certificate in PEM form"));
+    }
+    for certificate in &bundle {
+        match authorities.trust(certificate) {
+            Ok(()) => {}
+            Err(Unusable::Unsupported(why)) => tracing::warn!(why, "ignoring a CA certificate"),
+            Err(malformed) => return Err(Error::of(malformed)),
+        }
+    }
+    Ok(Arc::new(verify::Clients(authorities)))
+}
+
+/// Begins rustls' own verifier of client certificates. Unlike [`optional_clients`] it refuses some
+/// that Go accepts.
 pub fn client_verifier(ca_pem: &[u8]) -> Result<ClientCertVerifierBuilder, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca_pem)? {

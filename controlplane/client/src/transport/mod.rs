@@ -5,6 +5,7 @@
 //! would block all other calls. Here another connection is opened instead.
 
 mod calls;
+pub mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,7 @@ use std::time::Duration;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
-use hyper_rustls::{
-    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, MaybeHttpsStream,
-    ResolveServerName,
-};
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use kijabi_common::metrics::Component;
@@ -68,15 +66,14 @@ pub fn client(
 
 fn connector(config: &kube::Config) -> Result<Connector, BoxError> {
     let tcp = kijabi_net::http::tcp(config.connect_timeout);
-    let mut tls = config.rustls_client_config()?;
-    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let names: Arc<dyn ResolveServerName + Send + Sync> = match config.tls_server_name.clone() {
-        Some(name) => {
-            let name = name.try_into().map_err(|error| format!("tls-server-name: {error}"))?;
-            Arc::new(FixedServerNameResolver::new(name))
-        }
-        None => Arc::new(DefaultServerNameResolver::default()),
+    // Only kube runs a role's exec plug-in, and reloads a pod's CA file.
+    let mut tls = if config.auth_info.exec.is_some() || config.root_cert_file.is_some() {
+        config.rustls_client_config()?
+    } else {
+        tls::settings(config, tls::identity(&config.auth_info)?)?
     };
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let names = tls::server_names(config)?;
     let gathered = |stream| TokioIo::new(Gather::always(TokioIo::new(stream)));
     Ok(MapResponse::new(HttpsConnector::new(tcp, tls, false, names), gathered))
 }

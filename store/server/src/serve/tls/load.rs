@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use kijabi_net::x509::{Authorities, Unusable};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
@@ -64,6 +65,25 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         return Err(unusable(path, "failed to find any PEM data in certificate input"));
     }
     Ok(chain)
+}
+
+/// The CAs in a file. One that cannot be used is said now, and not when the first client is refused.
+pub(super) fn authorities(path: &Path) -> Result<Authorities, LoadError> {
+    let (mut authorities, mut objections) = (Authorities::default(), Vec::new());
+    for certificate in &certificates(path)? {
+        match authorities.trust(certificate) {
+            Ok(()) => {}
+            Err(Unusable::Unsupported(why)) => objections.push(why),
+            Err(malformed) => return Err(unusable(path, malformed)),
+        }
+    }
+    if authorities.is_empty() {
+        return Err(unusable(path, objections.join("; ")));
+    }
+    for why in objections {
+        tracing::warn!(path = %path.display(), why, "ignoring a CA certificate");
+    }
+    Ok(authorities)
 }
 
 /// The serial numbers of certificates that count no more. Like etcd, and unlike the standard, this

@@ -6,16 +6,12 @@
 //! a broken new file leaves the old one in use.
 
 mod address;
-mod authorities;
 mod connect;
 mod generate;
 mod handshake;
-mod issuer;
-mod keys;
 mod load;
 mod names;
 mod own;
-mod purpose;
 mod refusal;
 mod reload;
 #[cfg(test)]

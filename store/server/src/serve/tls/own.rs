@@ -5,20 +5,19 @@
 //! version 1 for that.
 
 use std::path::Path;
-use std::time::Duration;
 
 use kijabi_base::clock;
+use kijabi_net::x509::{key_objection, signature_algorithm};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::UnixTime;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey;
 
-use super::issuer;
-use super::keys::{self, OWN_RSA_BITS_MAX};
 use super::load::{self, LoadError, unusable};
-use super::purpose::Terms;
+
+/// The largest RSA key that ring signs with.
+const OWN_RSA_BITS_MAX: usize = 4096;
 
 /// Reads a certificate chain and its key.
 pub(super) fn certified(
@@ -48,13 +47,12 @@ pub(super) fn certified(
 /// Says what others will object to.
 fn remark(path: &Path, certificate: &X509Certificate<'_>, provider: &CryptoProvider) {
     let path = path.display();
-    let now = UnixTime::since_unix_epoch(Duration::from_millis(clock::wall_ms()));
-    if Terms::of(certificate).is_ok_and(|terms| terms.check_time(now).is_err()) {
-        let validity = certificate.validity();
-        let (from, until) = (validity.not_before, validity.not_after);
+    let (now, validity) = ((clock::wall_ms() / 1000) as i64, certificate.validity());
+    let (from, until) = (validity.not_before, validity.not_after);
+    if !(from.timestamp()..=until.timestamp()).contains(&now) {
         tracing::warn!(%path, %from, %until, "the certificate has expired or is not yet valid");
     }
-    let signed_with = issuer::algorithm(certificate.as_raw()).unwrap_or_default();
+    let signed_with = signature_algorithm(certificate.as_raw()).unwrap_or_default();
     let known = provider.signature_verification_algorithms.all;
     if !known.iter().any(|known| *known.signature_alg_id() == *signed_with) {
         tracing::warn!(%path, "the certificate is signed in a way that other members cannot check");
@@ -64,7 +62,7 @@ fn remark(path: &Path, certificate: &X509Certificate<'_>, provider: &CryptoProvi
 /// Why no signature can be made with the key of this certificate, if none can.
 fn objection(certificate: &X509Certificate<'_>) -> Option<String> {
     let key = certificate.public_key();
-    keys::objection(key).or_else(|| match key.parsed() {
+    key_objection(key).or_else(|| match key.parsed() {
         Ok(PublicKey::RSA(rsa)) if rsa.key_size() > OWN_RSA_BITS_MAX => Some(format!(
             "an RSA key of {} bits cannot be used for a member; the maximum is {OWN_RSA_BITS_MAX} bits",
             rsa.key_size()

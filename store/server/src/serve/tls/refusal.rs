@@ -8,11 +8,10 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
+use kijabi_net::x509::Purpose;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use webpki::Error as PkiError;
-
-use super::purpose::Purpose;
 
 /// What etcd says if a certificate is none of those that are allowed.
 pub(super) const NOT_ALLOWED: &str = "client certificate authentication failed";

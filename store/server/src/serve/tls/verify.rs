@@ -1,34 +1,28 @@
 //! Whom a certificate is checked against.
 //!
 //! Owns: rustls's questions about certificates, and what etcd checks beyond the chain: revocation
-//! lists, allowed names. Must not know: which chains count (`authorities.rs`), files that change
+//! lists, allowed names. Must not know: which chains count (`kijabi_net::x509`), files that change
 //! (`reload.rs`). A newcomer's trap: the allowed names also hold for the servers that this member
 //! connects to, as with etcd.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kijabi_net::x509::{Authorities, Purpose, check_tls12, check_tls13, key_objection};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::{
-    CryptoProvider, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
-};
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use webpki::RawPublicKeyEntity;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
-use x509_parser::x509::X509Version;
 
-use super::authorities::Authorities;
 use super::load::{self, serial};
 use super::names::Names;
-use super::purpose::Purpose;
 use super::refusal::{self, bad_certificate, bad_chain};
-use super::{TlsError, keys, settings};
+use super::{TlsError, settings};
 use crate::config::TlsFiles;
 
 /// What a certificate must and must not be, besides well signed.
@@ -99,7 +93,7 @@ pub(super) fn clients(
         }
         return Ok(None);
     };
-    let authorities = Authorities::read(path)?;
+    let authorities = load::authorities(path)?;
     let (rules, provider) = (Rules::new(files)?, provider.clone());
     Ok(Some(Arc::new(CheckedClients { authorities, rules, provider })))
 }
@@ -161,7 +155,7 @@ pub(super) fn servers(
     let trust = match &files.trusted_ca_file {
         _ if files.auto => Trust::Anybody,
         None => Trust::Nobody,
-        Some(path) => Trust::Signed(Authorities::read(path)?),
+        Some(path) => Trust::Signed(load::authorities(path)?),
     };
     Ok(Arc::new(CheckedServers { trust, rules: Rules::new(files)?, provider: provider.clone() }))
 }
@@ -234,7 +228,7 @@ impl ServerCertVerifier for CheckedServers {
 /// Says of a key that cannot be used why not, which its signature would not.
 fn check_key(leaf: &CertificateDer<'_>) -> Result<(), Error> {
     let Ok((_, parsed)) = X509Certificate::from_der(leaf) else { return Ok(()) };
-    match keys::objection(parsed.public_key()) {
+    match key_objection(parsed.public_key()) {
         Some(why) => Err(bad_certificate(format!("tls: {why}"))),
         None => Ok(()),
     }
@@ -253,48 +247,4 @@ fn check_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Er
         other => names.not_for_host(&other.to_str()),
     };
     Err(bad_certificate(format!("tls: failed to verify certificate: {why}")))
-}
-
-/// The key of a certificate that rustls does not read, because it is not of X.509 version 3.
-fn old_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let is_old = parsed.version() != X509Version::V3;
-    is_old.then(|| SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
-}
-
-fn check_tls12(
-    provider: &CryptoProvider,
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let algorithms = &provider.signature_verification_algorithms;
-    let Some(key) = old_key(certificate) else {
-        return verify_tls12_signature(message, certificate, signed, algorithms);
-    };
-    let bad = |_| Error::from(CertificateError::BadSignature);
-    let key = RawPublicKeyEntity::try_from(&key).map_err(bad)?;
-    let fitting = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-    // The scheme says nothing of the curve, so there is an algorithm for each.
-    let is_signed = fitting
-        .flat_map(|(_, all)| *all)
-        .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
-    if is_signed {
-        Ok(HandshakeSignatureValid::assertion())
-    } else {
-        Err(CertificateError::BadSignature.into())
-    }
-}
-
-fn check_tls13(
-    provider: &CryptoProvider,
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    let algorithms = &provider.signature_verification_algorithms;
-    match old_key(certificate) {
-        Some(key) => verify_tls13_signature_with_raw_key(message, &key, signed, algorithms),
-        None => verify_tls13_signature(message, certificate, signed, algorithms),
-    }
 }

@@ -14,8 +14,10 @@ use x509_parser::certificate::X509Certificate;
 
 /// Whose certificate it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub enum Purpose {
+    /// A TLS server's.
     Server,
+    /// A TLS client's.
     Client,
 }
 
@@ -95,7 +97,7 @@ impl Terms {
     }
 
     /// Whether it is good for anything now.
-    pub(super) fn check_time(&self, time: UnixTime) -> Result<(), PkiError> {
+    fn check_time(&self, time: UnixTime) -> Result<(), PkiError> {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         if time.as_secs() < self.not_before {
             return Err(PkiError::CertNotValidYet { time, not_before: at(self.not_before) });

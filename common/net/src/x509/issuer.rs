@@ -101,7 +101,7 @@ impl Issuer {
 }
 
 /// What a certificate says that it is signed with: the content of its second field.
-pub(super) fn algorithm(certificate: &[u8]) -> Option<&[u8]> {
+pub fn algorithm(certificate: &[u8]) -> Option<&[u8]> {
     let (_, whole) = Any::from_der(certificate).ok()?;
     let (rest, _signed) = Any::from_der(whole.data).ok()?;
     let (_, algorithm) = Any::from_der(rest).ok()?;

@@ -1,12 +1,11 @@
-//! A file of authorities, and which certificates count because of it.
+//! A set of CAs, and which certificates count because of it.
 //!
 //! Owns: the chain from a certificate to somebody who is trusted, by the rules of Go's x509. Must
 //! not know: TLS, names, revocation. A newcomer's trap: webpki judges ordinary certificates, but
-//! none that is itself trusted, none that is an authority, and none of X.509 version 1; etcd takes
+//! none that is itself trusted, none that is an authority, and none of X.509 version 1; Go takes
 //! those, and `openssl req -x509` makes them. The way up from these is looked for here.
 
 use std::cell::Cell;
-use std::path::Path;
 
 use rustls::DistinguishedName;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -18,7 +17,6 @@ use x509_parser::x509::X509Version;
 
 use super::issuer::Issuer;
 use super::keys;
-use super::load::{self, LoadError, unusable};
 use super::purpose::{Purpose, Terms};
 
 /// Signatures that are checked for one certificate, as in Go and webpki: whoever shows it chooses
@@ -27,9 +25,20 @@ const SIGNATURES_MAX: usize = 100;
 /// Certificates between the one at the end and the authority.
 const BETWEEN_MAX: usize = 6;
 
+/// Why a certificate cannot be trusted.
+#[derive(Debug, thiserror::Error)]
+pub enum Unusable {
+    /// It cannot be parsed.
+    #[error("x509: {0}")]
+    Malformed(String),
+    /// Its key or one of its critical extensions is not supported.
+    #[error("{0}")]
+    Unsupported(String),
+}
+
 /// Who is trusted.
-#[derive(Debug)]
-pub(super) struct Authorities {
+#[derive(Debug, Default)]
+pub struct Authorities {
     /// All of them. Whoever has the key of one is trusted, whether it may sign others or not.
     trusted: Vec<CertificateDer<'static>>,
     /// Those that may sign, as webpki has them, and as they are here.
@@ -41,54 +50,44 @@ pub(super) struct Authorities {
 // === impl Authorities ===
 
 impl Authorities {
-    /// Reads a file. One that cannot be used is said now, and not when the first client is refused.
-    pub(super) fn read(path: &Path) -> Result<Self, LoadError> {
-        let mut read = Self {
-            trusted: Vec::new(),
-            anchors: Vec::new(),
-            issuers: Vec::new(),
-            subjects: Vec::new(),
+    /// Trusts one more certificate.
+    pub fn trust(&mut self, certificate: &CertificateDer<'_>) -> Result<(), Unusable> {
+        let wrong = |error: PkiError| Unusable::Malformed(error.to_string());
+        let (_, parsed) = X509Certificate::from_der(certificate)
+            .map_err(|error| Unusable::Malformed(error.to_string()))?;
+        let objection = match parse(certificate) {
+            Err(PkiError::UnsupportedCriticalExtension) => {
+                Some("it has a critical extension that is not known".into())
+            }
+            _ => keys::objection(parsed.public_key()),
         };
-        let mut objections = Vec::new();
-        for certificate in &load::certificates(path)? {
-            let wrong = |error: PkiError| unusable(path, format!("x509: {error}"));
-            let (_, parsed) = X509Certificate::from_der(certificate)
-                .map_err(|error| unusable(path, format!("x509: {error}")))?;
-            let objection = match parse(certificate) {
-                Err(PkiError::UnsupportedCriticalExtension) => {
-                    Some("it has a critical extension that is not known".into())
-                }
-                _ => keys::objection(parsed.public_key()),
-            };
-            if let Some(objection) = objection {
-                objections.push(format!("CA \"{}\": {objection}", parsed.subject()));
-                continue;
-            }
-            let anchor = webpki::anchor_from_trusted_cert(certificate).map_err(wrong)?.to_owned();
-            read.subjects.push(DistinguishedName::in_sequence(&anchor.subject));
-            if let Some(issuer) = Issuer::of(&parsed, true).map_err(wrong)? {
-                read.anchors.push(anchor);
-                read.issuers.push(issuer);
-            }
-            read.trusted.push(certificate.clone());
+        if let Some(objection) = objection {
+            return Err(Unusable::Unsupported(format!("CA \"{}\": {objection}", parsed.subject())));
         }
-        if read.trusted.is_empty() {
-            return Err(unusable(path, objections.join("; ")));
+        let anchor = webpki::anchor_from_trusted_cert(certificate).map_err(wrong)?.to_owned();
+        let issuer = Issuer::of(&parsed, true).map_err(wrong)?;
+        self.subjects.push(DistinguishedName::in_sequence(&anchor.subject));
+        if let Some(issuer) = issuer {
+            self.anchors.push(anchor);
+            self.issuers.push(issuer);
         }
-        for why in objections {
-            tracing::warn!(path = %path.display(), why, "ignoring a CA certificate");
-        }
-        Ok(read)
+        self.trusted.push(certificate.clone().into_owned());
+        Ok(())
+    }
+
+    /// Whether nobody is trusted.
+    pub fn is_empty(&self) -> bool {
+        self.trusted.is_empty()
     }
 
     /// What clients are told to choose their certificates by.
-    pub(super) fn subjects(&self) -> &[DistinguishedName] {
+    pub fn subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
 
     /// Whether a certificate is good for a purpose now, and somebody who is trusted says so. `others`
     /// came with it.
-    pub(super) fn check(
+    pub fn check(
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],

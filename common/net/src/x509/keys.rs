@@ -9,8 +9,6 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 const RSA_BITS_MIN: usize = 2048;
 const RSA_BITS_MAX: usize = 8192;
-/// Of a key that signs here.
-pub(super) const OWN_RSA_BITS_MAX: usize = 4096;
 
 const ED25519: &str = "1.3.101.112";
 const P256: &str = "1.2.840.10045.3.1.7";
@@ -20,7 +18,7 @@ const OTHER_CURVES: &[(&str, &str)] =
     &[("1.3.132.0.35", "P-521"), ("1.3.132.0.33", "P-224"), ("1.3.132.0.10", "secp256k1")];
 
 /// Why a key cannot be used, if it cannot.
-pub(super) fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
+pub fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     match key.parsed() {
         Ok(PublicKey::RSA(rsa)) => match rsa.key_size() {
             bits if bits < RSA_BITS_MIN => Some(format!(

@@ -1,0 +1,13 @@
+//! Certificate verification by the rules of Go's `crypto/x509`, which etcd and Kubernetes follow.
+
+mod authorities;
+mod handshake;
+mod issuer;
+mod keys;
+mod purpose;
+
+pub use self::authorities::{Authorities, Unusable};
+pub use self::handshake::{check_tls12, check_tls13};
+pub use self::issuer::algorithm as signature_algorithm;
+pub use self::keys::objection as key_objection;
+pub use self::purpose::Purpose;
