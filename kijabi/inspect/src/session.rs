@@ -1,5 +1,10 @@
 //! One user's requests to a cluster, as it is or as it was.
 
+mod credentials;
+mod plug_in;
+mod proxy;
+mod transport;
+
 use anyhow::Context as _;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
@@ -8,7 +13,7 @@ use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use kube::Client;
 use kube::client::Body;
-use kube::config::Kubeconfig;
+use kube::config::{Kubeconfig, KubeconfigError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -51,6 +56,16 @@ pub(crate) fn prefix_at(time: Timestamp) -> String {
     format!("/history/at/{time:.3}")
 }
 
+/// The YAML parser quotes the lines around a mistake, which in a kubeconfig hold keys and tokens.
+pub(crate) fn without_content(error: anyhow::Error) -> anyhow::Error {
+    let Some(KubeconfigError::Parse(cause)) = error.downcast_ref::<KubeconfigError>() else {
+        return error;
+    };
+    let place =
+        cause.location().map(|at| format!(" at line {}, column {}", at.line(), at.column()));
+    anyhow::anyhow!("{error}: not a valid kubeconfig{}", place.unwrap_or_default())
+}
+
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -63,7 +78,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) async fn open(flags: &Connection) -> anyhow::Result<Self> {
-        Self::of(kubeconfig::load(flags)?).await
+        Self::of(kubeconfig::load(flags).map_err(without_content)?).await
     }
 
     pub(crate) async fn of(kubeconfig: Kubeconfig) -> anyhow::Result<Self> {
@@ -72,7 +87,7 @@ impl Session {
         config.headers.push((USER_AGENT, HeaderValue::from_static(AGENT)));
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
         let namespace = config.default_namespace.clone();
-        let client = Client::try_from(config).context("cannot use the kubeconfig")?;
+        let client = transport::client(config).await.context("cannot use the kubeconfig")?;
         Ok(Self { client, server, namespace, at: None })
     }
 

@@ -112,7 +112,7 @@ class Servers(contextlib.ExitStack):
         api.process = process
         return api
 
-    def https(self, answer, address="127.0.0.1", name="server"):
+    def https(self, answer, address="127.0.0.1", name="server", pair=None):
         """Serves `answer(request, JSON body)`, which returns bytes or JSON, and returns the port."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -133,7 +133,7 @@ class Servers(contextlib.ExitStack):
                 pass
 
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.ca)
-        context.load_cert_chain(*self.certificate(name))
+        context.load_cert_chain(*(pair or self.certificate(name)))
         context.verify_mode = ssl.CERT_OPTIONAL
         server = self.enter_context(http.server.ThreadingHTTPServer((address, 0), Handler))
         server.socket = context.wrap_socket(server.socket, server_side=True)
