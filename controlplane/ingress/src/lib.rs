@@ -2,7 +2,7 @@
 //!
 //! Owns: two ports of each machine that carries the control plane, and the IngressClass `kijabi`. It is
 //! a client of the Kubernetes API like any other, so another controller can take its place. The ports
-//! are open only while there is an Ingress of its class.
+//! are open only while there is an Ingress of its class, and no load balancer had one of them first.
 //!
 //! ```text
 //! annotations.rs, foreign.rs   what an Ingress asks for, and what is refused or ignored
@@ -45,7 +45,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::{Cache, Key, message_of};
@@ -60,7 +60,7 @@ use self::backends::Backends;
 use self::certificates::Certificates;
 use self::forward::Forwarder;
 use self::metrics::Meter;
-use self::report::Reporter;
+use self::report::{Problem, Reporter};
 use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
@@ -73,6 +73,8 @@ const CONTROLLER: &str = "kijabi/ingress";
 const PAUSE: Duration = Duration::from_millis(50);
 /// How soon a port is tried again that somebody else has.
 const PORT_AGAIN: Duration = Duration::from_secs(10);
+const PORT_OF_SERVICE: &str = "a LoadBalancer Service had a port of the built-in ingress first; \
+    if that is another ingress controller, name its class in ingressClassName";
 
 /// What the controller needs to run.
 #[derive(Clone)]
@@ -140,23 +142,31 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
             let mut problems = certificates.follow(all, &watched.secrets, &routes);
             problems.extend_from_slice(&routes.problems);
             forwarder.follow(routes);
-            reporter.report(&compiled, problems);
-            if ours.is_empty() {
+            let is_taken = watched.backends.services.all().iter().any(|it| has_our_port(it));
+            let mut obstacle = is_taken.then(|| PORT_OF_SERVICE.to_owned());
+            if ours.is_empty() || is_taken {
                 open.take().inspect(Shutdown::trigger);
             } else if open.is_none() {
                 let stop = shutdown.child();
                 let server = Server::new(forwarder.clone(), certificates.clone(), stop.clone());
-                open = listen(&server, options.ports).await.then_some(stop);
+                obstacle = listen(&server, options.ports).await.err();
+                open = obstacle.is_none().then_some(stop);
             }
-            if open.is_some() {
-                let machines = watched.machines();
-                for ingress in &ours {
-                    if let Some(wanted) = status::addresses(ingress, options.address, &machines) {
-                        status::write(&options.client, ingress, &wanted).await;
-                    }
+            let machines = watched.machines();
+            for ingress in &ours {
+                let wanted = if let Some(why) = &obstacle {
+                    let message = format!("not served at {}: {why}", options.address);
+                    problems.push(Problem::new(&Key::of(&**ingress), "PortTaken", message));
+                    status::without(ingress, options.address)
+                } else {
+                    status::addresses(ingress, options.address, &machines)
+                };
+                if let Some(wanted) = wanted {
+                    status::write(&options.client, ingress, &wanted).await;
                 }
             }
-            let is_missing = open.is_none() && !ours.is_empty();
+            reporter.report(&compiled, problems);
+            let is_missing = obstacle.is_some() && !is_taken;
             tokio::select! {
                 () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
                 () = tokio::time::sleep_until(clock::now() + PORT_AGAIN), if is_missing => {}
@@ -170,22 +180,25 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     }
 }
 
-/// Opens the ports. Whether all of them are.
-async fn listen(server: &Server, (http, https): (u16, u16)) -> bool {
+/// Whether the controller for load balancers has given a Service one of the ports.
+fn has_our_port(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == "kijabi.io/IngressPorts")
+}
+
+/// Opens all ports or none.
+async fn listen(server: &Server, (http, https): (u16, u16)) -> Result<(), String> {
     let mut listeners = Vec::new();
     for (port, is_tls) in [(http, false), (https, true)].into_iter().filter(|(port, _)| *port > 0) {
-        match Server::listen(port).await {
-            Ok(listener) => listeners.push((listener, is_tls)),
-            Err(error) => {
-                tracing::warn!(%error, port, "Ingresses are not served: a port is not free");
-                return false;
-            }
-        }
+        let listener = Server::listen(port).await;
+        let listener =
+            listener.map_err(|error| format!("cannot listen on port {port}: {error}"))?;
+        listeners.push((listener, is_tls));
     }
     for (listener, is_tls) in listeners {
         tasks::spawn("ingress", server.clone().serve(listener, is_tls));
     }
-    true
+    Ok(())
 }
 
 /// Makes the class. Ingresses that name none get it, unless there was another default class before.
@@ -293,6 +306,12 @@ impl Watched {
         spawn_watch("ingress-secrets", api, usable, self.secrets.clone(), stop());
         let api = Api::all(client.clone());
         let Backends { services, slices } = &self.backends;
+        let wake = self.wake.clone();
+        services.subscribe(move |change| {
+            if change.old.iter().chain(&change.new).any(|it| has_our_port(it)) {
+                wake.notify_one();
+            }
+        });
         spawn_watch("ingress-services", api, config(), services.clone(), stop());
         let api = Api::all(client.clone());
         spawn_watch("ingress-endpointslices", api, config(), slices.clone(), stop());

@@ -30,6 +30,14 @@ pub(crate) fn addresses(
     (!is_right).then_some(wanted)
 }
 
+/// The addresses that remain if it shows that of a machine which does not serve it.
+pub(crate) fn without(ingress: &Ingress, own: IpAddr) -> Option<BTreeSet<IpAddr>> {
+    let shown = ingress.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
+    let mut shown: BTreeSet<IpAddr> =
+        shown.iter().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect();
+    shown.remove(&own).then_some(shown)
+}
+
 /// Writes them, in place of the state that was looked at: who comes second looks again.
 pub(crate) async fn write(client: &kube::Client, ingress: &Ingress, addresses: &BTreeSet<IpAddr>) {
     let key = Key::of(ingress);

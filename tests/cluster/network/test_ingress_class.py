@@ -1,11 +1,13 @@
 """Which Ingresses the built-in controller serves. Each cluster has a network namespace of its own."""
 
+import socket
+
 import pytest
 import requests
 
 from harness import eventually
 from harness.lab import hollow_cluster
-from harness.network import accepts
+from harness.network import accepts, expose
 from harness.objects import named
 from harness.private_node import empty_machine
 from harness.workloads import wait_status, workload
@@ -72,3 +74,47 @@ def test_the_controller_can_be_turned_off():
         assert api.ingressclasses.names() == ["mine"]
         assert not accepts("127.0.0.1", 80) and not accepts("127.0.0.1", 443)
         assert not api.ingresses.get("site")["status"]["loadBalancer"]
+
+
+def warnings(api, name, reason):
+    events = api.events.list(fieldSelector=f"involvedObject.name={name},reason={reason}")
+    return " ".join(it["message"] for it in events)
+
+
+def has_address(item):
+    return bool(item["status"]["loadBalancer"].get("ingress"))
+
+
+def test_who_has_a_port_first_keeps_it():
+    def change(has_one, **spec):
+        api.services.patch("nginx", {"spec": spec})
+        api.services.wait("nginx", lambda it: has_address(it) == has_one)
+
+    with hollow_cluster(1) as api:
+        # What the agent of a control plane machine says.
+        notes = {"kijabi.io/servicelb": "enabled", "kijabi.io/ingress-ports": "80/TCP,443/TCP"}
+        api.nodes.patch("hollow-0", {"metadata": {"annotations": notes}})
+        expose(api, "nginx", type="LoadBalancer")
+        api.services.wait("nginx", has_address)
+        create_ingress(api, "stray", ingressClassName="kijabi")
+        eventually(lambda: "a LoadBalancer Service" in warnings(api, "stray", "PortTaken"))
+        # Also through a time without addresses, and with one more port.
+        change(False, externalTrafficPolicy="Local")
+        ports = [{"name": "http", "port": 80}, {"name": "https", "port": 443}]
+        change(True, externalTrafficPolicy="Cluster", ports=ports)
+        assert not accepts("127.0.0.1", 80) and not has_address(api.ingresses.get("stray"))
+
+        change(True, ports=[{"port": 81}])
+        api.ingresses.wait("stray", has_address)
+        assert status_of("stray") == SERVED
+        change(False, ports=ports)
+        eventually(lambda: "built-in ingress" in warnings(api, "nginx", "AllocationFailed"))
+        assert status_of("stray") == SERVED
+        api.ingresses.delete("stray")
+        api.services.wait("nginx", has_address)
+
+        eventually(lambda: not accepts("127.0.0.1", 443))
+        with socket.create_server(("", 443)):
+            api.services.delete("nginx")
+            create_ingress(api, "late", ingressClassName="kijabi")
+            eventually(lambda: "cannot listen on port 443" in warnings(api, "late", "PortTaken"))

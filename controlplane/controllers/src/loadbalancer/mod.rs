@@ -28,7 +28,7 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::on_nodes::{Addresses, CONDITION, has_node_addresses};
+use self::on_nodes::{BEFORE_INGRESS, CONDITION, has_condition};
 use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
 use self::pool::{IpAddressPool, L2Advertisement};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
@@ -42,6 +42,11 @@ const LISTED_LOOK: Duration = Duration::from_secs(1);
 const EVENT_ADDRESSES_MAX: usize = 10;
 /// All services are one piece of work: they share the addresses.
 const ALL: &str = "all";
+/// The conditions that this controller writes: type, reason and message.
+const CONDITIONS: [(&str, &str, &str); 2] = [
+    (CONDITION, "NoAddressPool", "The load balancer has the addresses of the nodes."),
+    (BEFORE_INGRESS, "FirstHolder", "The load balancer has a port of the built-in ingress."),
+];
 
 struct LoadBalancers {
     client: Client,
@@ -176,9 +181,10 @@ impl Reconcile for LoadBalancers {
         let is_in_charge = !self.has_metallb();
         let is_on_nodes = view.pools.is_empty() && on_nodes::is_enabled(&view.nodes);
         let uses_pools = is_in_charge && !is_on_nodes && pools.is_some();
-        for service in view.services.iter().filter(|it| has_node_addresses(it)) {
+        let is_marked = |it: &&Arc<Service>| CONDITIONS.iter().any(|own| has_condition(it, own.0));
+        for service in view.services.iter().filter(is_marked) {
             if !(is_in_charge && (is_on_nodes || uses_pools) && plan::is_ours(service)) {
-                self.show(service, &[], false).await?;
+                self.show(service, &[], &[]).await?;
             }
         }
         if uses_pools {
@@ -186,9 +192,7 @@ impl Reconcile for LoadBalancers {
                 self.give(&service, &share).await?;
             }
         } else if is_in_charge && is_on_nodes {
-            for (service, addresses) in on_nodes::plan(&view, self.ingress_is_open()) {
-                self.give_nodes(&service, addresses).await?;
-            }
+            self.give_nodes(&view).await?;
         }
         Ok(None)
     }
@@ -234,8 +238,8 @@ impl LoadBalancers {
         })
     }
 
-    /// Whether there is an Ingress for the built-in controller, which then listens on its ports.
-    fn ingress_is_open(&self) -> bool {
+    /// Whether there is an Ingress for the built-in controller.
+    fn has_ingress(&self) -> bool {
         let is_built_in = |name: &String| {
             let class = self.classes.get(&Key::new("", name.clone()));
             class.is_some_and(|it| {
@@ -252,7 +256,7 @@ impl LoadBalancers {
     async fn give(&self, service: &Service, share: &Share) -> Result<(), Error> {
         self.warn(service, share.problem.as_deref());
         self.annotate(service, share).await?;
-        self.show(service, share.address.as_slice(), false).await?;
+        self.show(service, share.address.as_slice(), &[]).await?;
         let before = annotation(service, ANNOUNCED_BY);
         if let Some(node) = share.node.as_deref().filter(|it| before != Some(*it)) {
             let message = format!("announcing from node \"{node}\" with protocol \"layer2\"");
@@ -261,12 +265,23 @@ impl LoadBalancers {
         Ok(())
     }
 
-    async fn give_nodes(&self, service: &Service, addresses: Addresses) -> Result<(), Error> {
-        self.warn(service, addresses.as_ref().err().map(String::as_str));
-        let holds_ports = addresses.is_ok();
-        // The status comes first: without its annotation, a pool's address looks like a cloud's.
-        self.show(service, &Vec::from_iter(addresses.unwrap_or_default()), holds_ports).await?;
-        self.annotate(service, &Share::default()).await
+    async fn give_nodes(&self, view: &View) -> Result<(), Error> {
+        let is_kept = view.services.iter().any(|it| on_nodes::keeps_ingress_port(view, it));
+        let ingress_is_open = self.has_ingress() && !is_kept;
+        for (service, addresses) in on_nodes::plan(view, ingress_is_open) {
+            self.warn(&service, addresses.as_ref().err().map(String::as_str));
+            let mut holding = Vec::from_iter(addresses.is_ok().then_some(CONDITION));
+            let is_first = addresses.is_ok() && !ingress_is_open;
+            if (is_first && on_nodes::wants_ingress_port(view, &service))
+                || on_nodes::keeps_ingress_port(view, &service)
+            {
+                holding.push(BEFORE_INGRESS);
+            }
+            // The status comes first: without its annotation, a pool's address looks like a cloud's.
+            self.show(&service, &Vec::from_iter(addresses.unwrap_or_default()), &holding).await?;
+            self.annotate(&service, &Share::default()).await?;
+        }
+        Ok(())
     }
 
     fn warn(&self, service: &Service, problem: Option<&str>) {
@@ -289,26 +304,28 @@ impl LoadBalancers {
         Ok(gone_is_fine(api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?)
     }
 
-    /// Writes the addresses into the status, together with the condition that they are the nodes'.
+    /// Writes the addresses into the status, together with those of [`CONDITIONS`] that hold.
     async fn show(
         &self,
         service: &Service,
         addresses: &[Ipv4Addr],
-        of_nodes: bool,
+        holding: &[&str],
     ) -> Result<(), Error> {
-        if shown(service) == addresses && has_node_addresses(service) == of_nodes {
+        let is_right = |kind: &str| has_condition(service, kind) == holding.contains(&kind);
+        if shown(service) == addresses && CONDITIONS.iter().all(|own| is_right(own.0)) {
             return Ok(());
         }
         let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let mut status = json!({"loadBalancer": {"ingress": ingress}});
         let before = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
-        let (own, others): (Vec<_>, Vec<_>) = before.partition(|it| it.type_ == CONDITION);
+        let (own, others): (Vec<_>, Vec<_>) =
+            before.partition(|it| CONDITIONS.iter().any(|own| it.type_ == own.0));
         let mut conditions: Vec<Value> = others.into_iter().map(|it| json!(it)).collect();
-        if of_nodes {
-            let since =
-                own.first().map_or_else(time::now_time, |it| it.last_transition_time.clone());
-            conditions.push(json!({"type": CONDITION, "status": "True", "reason": "NoAddressPool",
-                "message": "The load balancer has the addresses of the nodes.", "lastTransitionTime": since}));
+        for (kind, reason, message) in CONDITIONS.into_iter().filter(|it| holding.contains(&it.0)) {
+            let known = own.iter().find(|it| it.type_ == kind);
+            let since = known.map_or_else(time::now_time, |it| it.last_transition_time.clone());
+            conditions.push(json!({"type": kind, "status": "True", "reason": reason,
+                "message": message, "lastTransitionTime": since}));
         }
         status["conditions"] = if conditions.is_empty() { Value::Null } else { json!(conditions) };
         let key = Key::of(service);

@@ -16,13 +16,39 @@ use super::plan::{EXCLUDED, View, WANTED_POOL, annotation, is_ours, is_ready, wa
 
 /// The condition of a Service whose addresses are those of nodes. Agents never announce these.
 pub(super) const CONDITION: &str = "kijabi.io/NodeAddresses";
+/// The condition of a Service that had a port of the built-in ingress first. The ingress reads it and
+/// stays closed. The addresses cannot tell this: they go while a node or an endpoint is not ready.
+pub(super) const BEFORE_INGRESS: &str = "kijabi.io/IngressPorts";
 
 /// The addresses of a Service, or why it has none.
 pub(super) type Addresses = Result<BTreeSet<Ipv4Addr>, String>;
 
 pub(super) fn has_node_addresses(service: &Service) -> bool {
+    has_condition(service, CONDITION)
+}
+
+pub(super) fn has_condition(service: &Service, kind: &str) -> bool {
     let mut conditions = service.status.iter().flat_map(|it| it.conditions.iter().flatten());
-    conditions.any(|it| it.type_ == CONDITION)
+    conditions.any(|it| it.type_ == kind)
+}
+
+/// Whether a Service asks for a port of the built-in ingress on some node, ready or not.
+pub(super) fn wants_ingress_port(view: &View, service: &Service) -> bool {
+    let (ports, wanted) = (ports(service), wanted(service));
+    view.nodes.iter().any(|node| {
+        note(node, INGRESS_PORTS).split(',').any(|port| ports.iter().any(|it| it == port))
+            && takes_part(node)
+            && wanted.is_none_or(|it| it.parse::<Ipv4Addr>().ok() == address(node))
+    })
+}
+
+/// Whether a Service had such a port first and still asks for it.
+pub(super) fn keeps_ingress_port(view: &View, service: &Service) -> bool {
+    has_condition(service, BEFORE_INGRESS) && is_ours(service) && wants_ingress_port(view, service)
+}
+
+fn takes_part(node: &Node) -> bool {
+    note(node, SERVICE_LB) == "enabled" && !has_label(node, EXCLUDED)
 }
 
 /// Whether some node takes part, and no control plane machine has turned it off.
@@ -34,10 +60,8 @@ pub(super) fn is_enabled(nodes: &[Arc<Node>]) -> bool {
 
 /// What each Service gets. `ingress_is_open` says whether the built-in ingress listens.
 pub(super) fn plan(view: &View, ingress_is_open: bool) -> Vec<(Arc<Service>, Addresses)> {
-    let takes_part = |node: &&Node| {
-        note(node, SERVICE_LB) == "enabled" && is_ready(node) && !has_label(node, EXCLUDED)
-    };
-    let nodes: Vec<&Node> = view.nodes.iter().map(AsRef::as_ref).filter(takes_part).collect();
+    let serves = |node: &&Node| takes_part(node) && is_ready(node);
+    let nodes: Vec<&Node> = view.nodes.iter().map(AsRef::as_ref).filter(serves).collect();
     let mut holders = BTreeMap::new();
     for service in &view.services {
         holders.extend(node_ports(service).into_iter().map(|port| (port, Key::of(&**service))));
