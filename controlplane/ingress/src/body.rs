@@ -16,7 +16,7 @@ use tokio::time::Sleep;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Body = BoxBody<Bytes, BoxError>;
-type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+pub(crate) type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
@@ -41,10 +41,10 @@ pub(crate) fn upload(inner: Incoming, bytes_max: Option<u64>) -> (Body, Arc<Prog
 }
 
 /// The body of a response, which fails after a silence of `patience`.
-pub(crate) fn download(inner: Incoming, patience: Option<Duration>) -> Body {
+pub(crate) fn download(inner: Body, patience: Option<Duration>) -> Body {
     match patience {
         Some(patience) => Download { inner, patience, waiting: None }.boxed(),
-        None => inner.map_err(BoxError::from).boxed(),
+        None => inner,
     }
 }
 
@@ -83,7 +83,7 @@ impl HttpBody for Upload {
 }
 
 struct Download {
-    inner: Incoming,
+    inner: Body,
     patience: Duration,
     /// Runs only while the backend is awaited, not while the client is slow to read.
     waiting: Option<Pin<Box<Sleep>>>,
@@ -96,7 +96,7 @@ impl HttpBody for Download {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         if let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) {
             self.waiting = None;
-            return Poll::Ready(frame.map(|it| it.map_err(BoxError::from)));
+            return Poll::Ready(frame);
         }
         let patience = self.patience;
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));

@@ -20,6 +20,8 @@ pub(crate) enum Failure {
     TooLarge(u64),
     #[error("too many passwords are being checked")]
     AuthBusy,
+    #[error("this address has too many requests in progress")]
+    TooManyRequests,
     #[error("the Ingress {0} is refused; its events say why")]
     Refused(Key),
     #[error("the backend is not a Service")]
@@ -56,6 +58,7 @@ impl Failure {
             Self::NoRule => (StatusCode::NOT_FOUND, "no_rule"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             Self::AuthBusy => (StatusCode::SERVICE_UNAVAILABLE, "auth_busy"),
+            Self::TooManyRequests => (StatusCode::SERVICE_UNAVAILABLE, "too_many_requests"),
             Self::Refused(_) => (StatusCode::SERVICE_UNAVAILABLE, "refused"),
             Self::NotAService | Self::NoService(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "no_service")

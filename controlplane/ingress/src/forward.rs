@@ -216,6 +216,7 @@ impl Forwarder {
         let connect_timeout = settings.connect_timeout.unwrap_or(CONNECT_MAX);
         let send_timeout = settings.send_timeout.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
         let call = Call {
+            client: asked.from.client,
             service: &target.service,
             endpoints: &endpoints,
             protocol,
@@ -249,7 +250,7 @@ impl Forwarder {
         request: Request<Body>,
         progress: &Progress,
         settings: &Settings,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<Response<Body>, Failure> {
         let mut asking = std::pin::pin!(self.upstream.ask(call, request));
         let answered = loop {
             let sending =

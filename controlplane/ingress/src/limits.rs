@@ -15,6 +15,12 @@ pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// Idle connections that are kept to each pod, and for how long.
 pub(crate) const IDLE_MAX: usize = 32;
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
+/// The same for a pod that speaks HTTP/2, whose clients send many requests at a time.
+pub(crate) const HTTP2_IDLE_MAX: usize = 256;
+/// Requests to such pods at a time, shared like connections. Each has a connection to its pod.
+pub(crate) const HTTP2_REQUESTS_MAX: usize = 16_384;
+/// What is held of such a pod's response while the client does not read.
+pub(crate) const HTTP2_WINDOW_BYTES: u32 = 128 * 1024;
 /// Pods that are tried for one request when connections fail.
 pub(crate) const TRIES_MAX: usize = 3;
 /// Requests of one HTTP/2 connection at a time.

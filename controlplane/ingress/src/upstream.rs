@@ -1,5 +1,7 @@
 //! Sends a request to a backend: connection pools, TLS, external names, and why it failed.
 
+mod http2;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
@@ -10,25 +12,27 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Request, Response, Uri};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
-use hyper_util::client::legacy::{self, Client};
 use kijabi_client::Key;
 use kijabi_common::tasks;
+use kijabi_net::shares::Shares;
 use kijabi_net::tls::{self, Trust};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::backends::{Backends, Endpoints};
-use crate::body::{self, Body};
+use crate::body::{self, Body, BoxError};
 use crate::failure::Failure;
-use crate::limits::{IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
+use crate::limits::{HTTP2_REQUESTS_MAX, IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-type Pool = Client<HttpsConnector<HttpConnector<Resolver>>, Body>;
+type Connector = HttpsConnector<HttpConnector<Resolver>>;
 /// Whether a pool speaks HTTP/2, its connect timeout, which is a bounded number of seconds, and the
 /// seconds for which a backend may refuse to read.
 type PoolKey = (bool, Duration, u64);
@@ -42,6 +46,7 @@ pub(crate) struct Protocol {
 
 /// Where and how one request is sent.
 pub(crate) struct Call<'a> {
+    pub(crate) client: IpAddr,
     pub(crate) service: &'a Key,
     pub(crate) endpoints: &'a Endpoints,
     pub(crate) protocol: Protocol,
@@ -49,15 +54,53 @@ pub(crate) struct Call<'a> {
     pub(crate) send_timeout: Duration,
 }
 
+/// Why an endpoint gave no response.
+enum Unanswered {
+    /// The client has its share of requests.
+    TooMany,
+    /// Nothing was sent.
+    Connect(BoxError),
+    Exchange(BoxError),
+}
+
+#[derive(Debug)]
+enum Pool {
+    Http1(Box<Client<Connector, Body>>),
+    Http2(http2::Pool),
+}
+
+impl Pool {
+    async fn send(
+        &self,
+        request: Request<Body>,
+        client: IpAddr,
+    ) -> Result<Response<Body>, Unanswered> {
+        match self {
+            Self::Http2(pool) => Box::pin(pool.send(request, client)).await,
+            Self::Http1(pool) => match pool.request(request).await {
+                Ok(response) => Ok(response.map(boxed)),
+                Err(error) if error.is_connect() => Err(Unanswered::Connect(error.into())),
+                Err(error) => Err(Unanswered::Exchange(error.into())),
+            },
+        }
+    }
+}
+
+fn boxed(body: Incoming) -> Body {
+    body.map_err(BoxError::from).boxed()
+}
+
 #[derive(Debug)]
 pub(crate) struct Upstream {
+    http2_requests: Arc<Shares<IpAddr>>,
     resolver: Resolver,
     pools: Mutex<BTreeMap<PoolKey, Arc<Pool>>>,
 }
 
 impl Upstream {
     pub(crate) fn new(backends: Backends) -> Self {
-        Self { resolver: Resolver(backends), pools: Mutex::default() }
+        let http2_requests = Shares::new(HTTP2_REQUESTS_MAX);
+        Self { http2_requests, resolver: Resolver(backends), pools: Mutex::default() }
     }
 
     fn pool(&self, call: &Call<'_>) -> Arc<Pool> {
@@ -72,12 +115,16 @@ impl Upstream {
             // Backends are not authenticated, as by default in ingress-nginx.
             let protocols = if is_http2 { tls::HTTP2 } else { tls::HTTP1 };
             let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
+            let connector = HttpsConnector::from((tcp, tls));
+            if is_http2 {
+                let requests = self.http2_requests.clone();
+                return Arc::new(Pool::Http2(http2::Pool::new(connector, requests)));
+            }
             let pool = kijabi_net::http::client()
                 .pool_idle_timeout(IDLE_TIME)
                 .pool_max_idle_per_host(IDLE_MAX)
-                .http2_only(is_http2)
-                .build(HttpsConnector::from((tcp, tls)));
-            Arc::new(pool)
+                .build(connector);
+            Arc::new(Pool::Http1(Box::new(pool)))
         });
         pool.clone()
     }
@@ -87,7 +134,7 @@ impl Upstream {
         &self,
         call: &Call<'_>,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<Response<Body>, Failure> {
         let pool = self.pool(call);
         let (parts, first) = request.into_parts();
         // Only a request without a body can be made anew.
@@ -98,9 +145,9 @@ impl Upstream {
             let body = first.take().unwrap_or_else(|| body::full(""));
             let mut request = Request::from_parts(parts.clone(), body);
             *request.uri_mut() = self.uri(call, address, &parts.uri)?;
-            match pool.request(request).await {
+            match pool.send(request, call.client).await {
                 Ok(response) => return Ok(response),
-                Err(error) if error.is_connect() => failure = explain(call, &error),
+                Err(error @ Unanswered::Connect(_)) => failure = explain(call, &error),
                 Err(error) => return Err(explain(call, &error)),
             }
         }
@@ -122,17 +169,22 @@ impl Upstream {
     }
 }
 
-fn explain(call: &Call<'_>, error: &legacy::Error) -> Failure {
+fn explain(call: &Call<'_>, error: &Unanswered) -> Failure {
     let service = call.service.clone();
-    let top: &(dyn Error + 'static) = error;
+    let (cause, is_connect) = match error {
+        Unanswered::TooMany => return Failure::TooManyRequests,
+        Unanswered::Connect(cause) => (cause, true),
+        Unanswered::Exchange(cause) => (cause, false),
+    };
+    let top: &(dyn Error + 'static) = &**cause;
     let root = std::iter::successors(Some(top), |it| (*it).source()).last().unwrap_or(top);
     let is_timeout = root.is::<tokio::time::error::Elapsed>()
         || root.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::TimedOut);
     if root.is::<Unresolved>() {
         Failure::ExternalName(service, root.to_string())
-    } else if error.is_connect() && is_timeout {
+    } else if is_connect && is_timeout {
         Failure::ConnectTimeout(service, call.connect_timeout.as_secs())
-    } else if error.is_connect() {
+    } else if is_connect {
         Failure::Connect(service, root.to_string())
     } else {
         let spoken = match (call.protocol.is_tls, call.protocol.is_http2) {

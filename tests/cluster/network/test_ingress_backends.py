@@ -2,6 +2,7 @@
 
 import http.client
 import socket
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -77,7 +78,10 @@ def test_https_backend(cluster, servers):
 
 @pytest.mark.parametrize("protocol", ["GRPC", "GRPCS"])
 def test_grpc_backend(cluster, servers, protocol):
+    peers = set()
+
     def echo(requests, context):
+        peers.add(context.peer())
         context.set_trailing_metadata([("said", "all")])
         for request in requests:
             if request == b"fail":
@@ -118,6 +122,52 @@ def test_grpc_backend(cluster, servers, protocol):
     assert converse(large, b"b") == ([large.upper(), b"B"], grpc.StatusCode.OK, "all")
     assert converse(b"a", b"fail") == ([b"A"], grpc.StatusCode.NOT_FOUND, "no such thing")
     assert converse(b"fail") == ([], grpc.StatusCode.NOT_FOUND, "no such thing")
+    peers.clear()
+    assert all(converse(b"a")[0] == [b"A"] for _ in range(10)) and len(peers) < 5
+
+
+HTTP2_SERVER = """
+const sessions = new Set(), large = Buffer.alloc(16 << 20);
+let open = 0;
+const server = require('http2').createServer({maxSessionMemory: 999, settings: {maxConcurrentStreams: 4}});
+server.on('session', it => sessions.add(it)).on('stream', (stream, head) => {
+  open++;
+  stream.on('error', () => {}).on('close', () => open--).respond();
+  if (head[':path'] == '/large') return stream.end(large);
+  if (head[':path'] == '/watch') return stream.write('x');
+  if (head[':path'] == '/leave') sessions.forEach(it => it.close());
+  stream.resume().on('end', () =>
+    stream.end(`${head[':authority']} ${head.host}, ${open} open, ${sessions.size} connections`));
+}).listen(0, process.argv[1], () => console.log(`${server.address().port}`));
+"""
+
+
+def test_clients_of_an_http2_backend_do_not_hold_each_other_up(cluster, servers):
+    def begin(path):
+        connection = http.client.HTTPConnection("127.0.0.1", timeout=30)
+        connection.request("GET", path, headers={"Host": "rpc.example", "Connection": "close"})
+        return servers.enter_context(connection.getresponse())
+
+    backend = servers.spawn("node", "-e", HTTP2_SERVER, BACKEND, stdout=subprocess.PIPE)
+    port = int(backend.stdout.readline())
+    route(cluster, "renamed", port, {"backend-protocol": "GRPC", "upstream-vhost": "inner.example"})
+    route(cluster, "rpc", port, {"backend-protocol": "GRPC"})
+    expect("rpc", 200, "rpc.example undefined,")
+    expect("renamed", 200, "inner.example undefined,")
+    answers = [ask("rpc", "body")[1] for _ in range(20)]
+    assert int(answers[-1].split()[-2]) < 10, "connections are used again"
+
+    held = [begin("/large") for _ in range(3)]
+    assert len(begin("/large").read()) == 16 << 20
+    held += [begin("/watch") for _ in range(10)]
+    assert ask("rpc")[0] == 200
+    for response in held:
+        response.close()
+    expect("rpc", 200, ", 1 open")
+
+    begin("/leave").read()
+    eventually(lambda: not lab.run("ss", "-Htn", "state", "established", f"dport = {port}"))
+    assert ask("rpc", "body")[0] == 200
 
 
 def test_timeouts(cluster, servers):

@@ -1,0 +1,183 @@
+//! Connections to HTTP/2 backends. As in nginx, each carries one request at a time.
+//!
+//! On a shared connection, strangers would share its flow control windows and the backend's limit of
+//! streams, so a few that stall would stop all others.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::Context;
+
+use bytes::Bytes;
+use http::uri::Authority;
+use http::{Request, Response, Uri, header};
+use http_body::{Body as HttpBody, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::shares::{Shares, Slot, host};
+use parking_lot::Mutex;
+use tower::Service as _;
+
+use super::{Connector, Unanswered};
+use crate::body::{Body, BoxError, Polled};
+use crate::limits::{HTTP2_IDLE_MAX, HTTP2_WINDOW_BYTES, IDLE_TIME};
+
+/// Idle connections by scheme and address, each with the time of its last use.
+type Idle = Mutex<BTreeMap<String, Vec<(Instant, Connection)>>>;
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    connector: Connector,
+    idle: Arc<Idle>,
+    requests: Arc<Shares<IpAddr>>,
+}
+
+impl Pool {
+    pub(super) fn new(connector: Connector, requests: Arc<Shares<IpAddr>>) -> Self {
+        let idle: Arc<Idle> = Arc::default();
+        tasks::detach("ingress-idle-connections", expire(Arc::downgrade(&idle)));
+        Self { connector, idle, requests }
+    }
+
+    /// Sends a request to the address in its URI.
+    pub(super) async fn send(
+        &self,
+        mut request: Request<Body>,
+        client: IpAddr,
+    ) -> Result<Response<Body>, Unanswered> {
+        let slot = self.requests.take(host(client)).ok_or(Unanswered::TooMany)?;
+        let target = request.uri().clone();
+        let address = target.authority().map_or("", Authority::as_str);
+        let origin = format!("{}://{address}", target.scheme_str().unwrap_or_default());
+        move_host(&mut request);
+        let (mut request, upload) = track_upload(request);
+        loop {
+            let kept = self.idle.lock().get_mut(&origin).and_then(Vec::pop);
+            let is_reused = kept.is_some();
+            let mut connection = match kept {
+                Some((_, connection)) => connection,
+                None => self.connect(target.clone()).await.map_err(Unanswered::Connect)?,
+            };
+            let mut error = match connection.sender.try_send_request(request).await {
+                Ok(response) => {
+                    let (connection, idle) = (Some((origin, connection)), self.idle.clone());
+                    let answer = |inner| Answer { inner, upload, connection, idle, _slot: slot };
+                    return Ok(response.map(answer).map(Body::new));
+                }
+                Err(error) => error,
+            };
+            // The request comes back if the backend had closed the idle connection.
+            let unsent = error.take_message().filter(|_| is_reused);
+            request = unsent.ok_or_else(|| Unanswered::Exchange(error.into_error().into()))?;
+        }
+    }
+
+    async fn connect(&self, target: Uri) -> Result<Connection, BoxError> {
+        let connecting = self.connector.clone().call(target);
+        let (stream, closed) = (connecting.await?, Shutdown::new());
+        let mut builder = Builder::new(Tasks(closed.clone()));
+        builder.initial_stream_window_size(HTTP2_WINDOW_BYTES);
+        let (sender, running) = builder.handshake(stream).await?;
+        tasks::spawn_isolated(
+            "ingress-backend",
+            closed.clone(),
+            async move { drop(running.await) },
+        );
+        Ok(Connection { sender, closed })
+    }
+}
+
+/// In HTTP/2 the host is `:authority`, which no `Host` may contradict (RFC 9113, section 8.3.1).
+fn move_host(request: &mut Request<Body>) {
+    let host = request.headers_mut().remove(header::HOST);
+    let mut uri = request.uri().clone().into_parts();
+    uri.authority = host.and_then(|it| Authority::try_from(it.as_bytes()).ok()).or(uri.authority);
+    *request.uri_mut() = Uri::from_parts(uri).expect("it has the same parts as before");
+}
+
+/// The reference is alive until the request's body has been sent.
+fn track_upload(request: Request<Body>) -> (Request<Body>, Weak<()>) {
+    let sending = Arc::new(());
+    let upload = Arc::downgrade(&sending);
+    let hold = move |error: BoxError| {
+        let _until_the_body_is_dropped = &sending;
+        error
+    };
+    (request.map(|body| body.map_err(hold).boxed()), upload)
+}
+
+async fn expire(idle: Weak<Idle>) {
+    loop {
+        tokio::time::sleep(IDLE_TIME / 4).await;
+        let Some(idle) = idle.upgrade() else { return };
+        idle.lock().retain(|_, all| {
+            all.retain(|(used, _)| used.elapsed() < IDLE_TIME);
+            !all.is_empty()
+        });
+    }
+}
+
+/// Closed when dropped, even if an upload still waits for the backend to read.
+#[derive(Debug)]
+struct Connection {
+    sender: SendRequest<Body>,
+    closed: Shutdown,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.closed.trigger();
+    }
+}
+
+/// Runs hyper's tasks of one connection until it is closed.
+#[derive(Clone)]
+struct Tasks(Shutdown);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, task: F) {
+        tasks::spawn_isolated("ingress-backend", self.0.clone(), task);
+    }
+}
+
+/// The body of a response. Its connection is used again if the exchange was complete.
+struct Answer {
+    inner: Incoming,
+    upload: Weak<()>,
+    connection: Option<(String, Connection)>,
+    idle: Arc<Idle>,
+    _slot: Slot<IpAddr>,
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        let is_complete = self.inner.is_end_stream() && self.upload.strong_count() == 0;
+        let Some((origin, connection)) = self.connection.take_if(|_| is_complete) else { return };
+        let mut idle = self.idle.lock();
+        let all = idle.entry(origin).or_default();
+        if all.len() < HTTP2_IDLE_MAX {
+            all.push((clock::now(), connection));
+        }
+    }
+}
+
+impl HttpBody for Answer {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        Pin::new(&mut self.inner).poll_frame(context).map_err(BoxError::from)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
