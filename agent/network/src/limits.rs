@@ -4,8 +4,9 @@ use std::time::Duration;
 
 /// Time for a client of a health check port to send a request's headers.
 pub const HEADER_MAX: Duration = Duration::from_secs(30);
-/// Connections that all health check ports of services hold at one time.
-pub const HEALTH_CONNECTIONS_MAX: usize = 64;
+/// Connections, shared among hosts: to the proxy's health port, to its metrics port, and to all health
+/// check ports of services together.
+pub const HEALTH_CONNECTIONS_MAX: usize = 512;
 /// Pairs of a client and a service port whose endpoint the kernel remembers for session affinity.
 pub const AFFINITY_CLIENTS_MAX: usize = 1 << 20;
 /// Distinct session affinity timeouts; each is a rule that connections with affinity may pass.

@@ -17,10 +17,10 @@ use hyper_util::service::TowerToHyperService;
 use kijabi_common::metrics::{self, Component};
 use kijabi_common::supervisor::{self, Owner};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::shares::{Shares, host};
 use kijabi_net::tls::{self, Identity};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use super::{clients, component};
@@ -57,6 +57,7 @@ struct Server {
     anonymous: Arc<kube::Config>,
 }
 
+/// Of one port, shared among hosts.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection carries one request, which may take this long with its handshake and review.
 const CONNECTION_LIFE_MAX: Duration = Duration::from_secs(20);
@@ -144,16 +145,17 @@ impl ServingFlags {
 }
 
 async fn accept(listener: Arc<TcpListener>, tls: TlsAcceptor, server: Server) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(permit) = connections.clone().acquire_owned().await {
-        let Ok((stream, _)) = listener.accept().await else {
+    let connections = Shares::new(CONNECTIONS_MAX);
+    loop {
+        let Ok((stream, client)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
+        let Some(slot) = connections.take(host(client.ip())) else { continue };
         let served = serve(stream, tls.clone(), server.clone());
         tasks::detach("serving-connection", async move {
             let _ = tokio::time::timeout(CONNECTION_LIFE_MAX, served).await;
-            drop(permit);
+            drop(slot);
         });
     }
 }

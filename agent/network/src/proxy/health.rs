@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +18,10 @@ use kijabi_client::Key;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::metrics::{self, Component};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::shares::{Shares, host};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::limits::{HEADER_MAX, HEALTH_CONNECTIONS_MAX};
 
@@ -76,7 +77,8 @@ pub(super) struct Servers {
     running: BTreeMap<u16, (watch::Sender<Asked>, Shutdown)>,
     /// Ports that could not be opened yet.
     pending: BTreeMap<u16, Asked>,
-    connections: Arc<Semaphore>,
+    /// Those of the services' ports.
+    connections: Arc<Shares<IpAddr>>,
     shutdown: Shutdown,
 }
 
@@ -84,7 +86,7 @@ pub(super) struct Servers {
 
 impl Servers {
     pub(super) fn new(shutdown: Shutdown) -> Self {
-        let connections = Arc::new(Semaphore::new(HEALTH_CONNECTIONS_MAX));
+        let connections = Shares::new(HEALTH_CONNECTIONS_MAX);
         let (running, pending) = Default::default();
         Self { health: Arc::default(), running, pending, connections, shutdown }
     }
@@ -95,8 +97,8 @@ impl Servers {
             Ok(listener) => {
                 let health = self.health.clone();
                 let answer = move |path: &str| health.lock().answer(path);
-                let serving =
-                    serve(listener, answer, self.connections.clone(), self.shutdown.clone());
+                let connections = Shares::new(HEALTH_CONNECTIONS_MAX);
+                let serving = serve(listener, answer, connections, self.shutdown.clone());
                 tasks::spawn_until("proxy-health", self.shutdown.clone(), serving);
             }
             Err(error) => tracing::warn!(%error, port, "cannot serve the proxy's health"),
@@ -107,7 +109,8 @@ impl Servers {
     pub(super) async fn serve_metrics(&self, address: SocketAddr) {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                let (connections, stop) = (self.connections.clone(), self.shutdown.clone());
+                let (connections, stop) =
+                    (Shares::new(HEALTH_CONNECTIONS_MAX), self.shutdown.clone());
                 let serving = serve(listener, answer_metrics, connections, stop.clone());
                 tasks::spawn_until("proxy-metrics", stop, serving);
             }
@@ -150,17 +153,16 @@ impl Servers {
 async fn serve(
     listener: TcpListener,
     answer: impl Fn(&str) -> Response<Full<Bytes>> + Clone + Send + Sync + 'static,
-    connections: Arc<Semaphore>,
+    connections: Arc<Shares<IpAddr>>,
     stop: Shutdown,
 ) {
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, client)) = listener.accept().await else {
             // Out of descriptors: others have to close theirs first.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        // Only now: a port that nobody asks at must not hold one that others need.
-        let Ok(place) = connections.clone().acquire_owned().await else { return };
+        let Some(place) = connections.take(host(client.ip())) else { continue };
         let answer = answer.clone();
         tasks::spawn_isolated("health-connection", stop.clone(), async move {
             let service = hyper::service::service_fn(move |request: Request<Incoming>| {
