@@ -1,6 +1,7 @@
 """The cluster DNS, as dig sees it from a pod."""
 
 import contextlib
+import itertools
 import json
 import os
 import socket
@@ -132,6 +133,37 @@ def test_stub_domain(api):
         finally:
             settings.delete("kube-dns")
             server.shutdown()
+
+
+class Witness(Corporate):
+    """Notes the first label of each query, and answers only while its server is up."""
+
+    def handle(self):
+        query = self.request[0]
+        self.server.asked.add(query[13 : 13 + query[12]].decode())
+        if self.server.is_up:
+            super().handle()
+
+
+def test_a_dead_server_is_asked_last_until_it_is_back(api):
+    def asked():
+        name = f"n{next(numbers)}"
+        assert api.exec("client", f"dig +short {name}.two.example.").strip() == "192.0.2.7"
+        return [name in server.asked for server in pair]
+
+    settings, numbers = api.within("kube-system").configmaps, itertools.count()
+    pair = [socketserver.UDPServer((lab.ADDRESSES[lab.MASTER], 0), Witness) for _ in range(2)]
+    with contextlib.ExitStack() as stack:
+        for server in map(stack.enter_context, pair):
+            server.asked, server.is_up = set(), server is pair[1]
+            threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+            stack.callback(server.shutdown)
+        stubs = {"two.example": ["%s:%d" % server.server_address for server in pair]}
+        settings.create({"metadata": {"name": "kube-dns"}, "data": {"stubDomains": json.dumps(stubs)}})
+        stack.callback(settings.delete, "kube-dns")
+        eventually(lambda: asked() == [False, True])
+        pair[0].is_up = True
+        eventually(lambda: asked() == [True, False])
 
 
 def test_one_client_cannot_take_all_connections(api):

@@ -3,15 +3,16 @@
 //! Owns: who is asked, how often and for how long. Must not know: the cluster's names. A newcomer's
 //! trap: an answer counts only if it has our number and our question; anybody can send a packet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType};
+use hickory_proto::rr::{Name, RecordType};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kijabi_client::cache::{Cache, spawn_watch};
-use kijabi_common::tasks::Shutdown;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -31,6 +32,15 @@ const ANSWER_BYTES: usize = 4_096;
 const ALL_MAX: Duration = Duration::from_millis(4_500);
 /// How long the list of servers is taken to be right.
 const SERVERS_LAST: Duration = Duration::from_secs(5);
+/// The least time between two health checks of a server.
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// The servers that failed their last health check, and those that are being checked.
+#[derive(Debug, Default)]
+struct Health {
+    down: BTreeSet<SocketAddr>,
+    checking: BTreeSet<SocketAddr>,
+}
 
 /// The other servers and what they said.
 #[derive(Debug)]
@@ -38,6 +48,7 @@ pub(super) struct Upstream {
     answers: Mutex<Answers>,
     forwarders: Mutex<Forwarders>,
     servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
+    health: Arc<Mutex<Health>>,
     started: Instant,
     /// Our own service address, at which we would ask ourselves.
     own: Ipv4Addr,
@@ -51,6 +62,7 @@ impl Upstream {
             answers: Mutex::default(),
             forwarders: Mutex::default(),
             servers: Mutex::default(),
+            health: Arc::default(),
             started: clock::now(),
             own,
         })
@@ -88,6 +100,12 @@ impl Upstream {
         }
         let configured = self.forwarders.lock().servers(&request.query.name);
         let servers = configured.unwrap_or_else(|| self.servers());
+        let (down, up): (Vec<_>, Vec<_>) =
+            servers.into_iter().partition(|server| self.health.lock().down.contains(server));
+        for server in &down {
+            self.check(*server, &question);
+        }
+        let servers = [up, down].concat();
         let twice = servers.iter().chain(&servers);
         let mut refused = None;
         let found = timeout(ALL_MAX, async {
@@ -105,8 +123,12 @@ impl Upstream {
                     Ok(Ok(answer)) => return Some(answer),
                     Ok(Err(error)) => {
                         tracing::debug!(%error, %server, "a DNS server gives no answer");
+                        self.check(*server, &question);
                     }
-                    Err(_) => tracing::debug!(%server, "a DNS server does not answer"),
+                    Err(_) => {
+                        tracing::debug!(%server, "a DNS server does not answer");
+                        self.check(*server, &question);
+                    }
                 }
             }
             None
@@ -114,6 +136,28 @@ impl Upstream {
         let Some(answer) = found.await.ok().flatten() else { return refused };
         self.answers.lock().put(key, &answer, seconds());
         Some(answer)
+    }
+
+    /// Asks a server for the root zone in the background, as CoreDNS does: one name that is slow to
+    /// resolve must not put it last. Any answer counts.
+    fn check(&self, server: SocketAddr, like: &Message) {
+        if !self.health.lock().checking.insert(server) {
+            return;
+        }
+        let (health, mut question) = (self.health.clone(), like.clone());
+        question.metadata.id = rng::below(1 << 16) as u16;
+        for query in &mut question.queries {
+            (query.name, query.query_type) = (Name::root(), RecordType::NS);
+        }
+        tasks::detach("dns-health-check", async move {
+            if matches!(timeout(SERVER_MAX, by_udp(server, &question)).await, Ok(Ok(_))) {
+                health.lock().down.remove(&server);
+            } else if health.lock().down.insert(server) {
+                tracing::warn!(%server, "a DNS server is down, and is asked last until it answers");
+            }
+            tokio::time::sleep(CHECK_PAUSE).await;
+            health.lock().checking.remove(&server);
+        });
     }
 
     fn servers(&self) -> Vec<SocketAddr> {
