@@ -1,4 +1,4 @@
-//! Between CRI's wire types and the agent's own. Pure.
+//! Between CRI's wire types and the agent's own.
 //!
 //! A newcomer's trap: absent messages mean defaults that differ from ours (no security context at
 //! all means "all namespaces of the pod"), so every nested message is always sent.
@@ -11,7 +11,7 @@ use super::DiskUse;
 use super::{
     Auth, Container, ContainerSpec, Device, Dns, Features, HandlerFeatures, Health, Image, Mount,
     PodRecord, Profile, Propagation, Resources, RunState, Sandbox, SandboxSpec, Security, Sharing,
-    USER_NAMESPACE_IDS, label,
+    USER_NAMESPACE_IDS, label, masks,
 };
 
 pub(super) fn health(status: &v1::RuntimeStatus) -> Health {
@@ -334,28 +334,8 @@ pub(super) fn resources(it: &Resources) -> v1::LinuxContainerResources {
     }
 }
 
-/// Paths of /proc and /sys that tell or change the host; Kubernetes hides them by default.
-const MASKED: [&str; 11] = [
-    "/proc/asound",
-    "/proc/acpi",
-    "/proc/interrupts",
-    "/proc/kcore",
-    "/proc/keys",
-    "/proc/latency_stats",
-    "/proc/timer_list",
-    "/proc/timer_stats",
-    "/proc/sched_debug",
-    "/proc/scsi",
-    "/sys/firmware",
-];
-const READ_ONLY: [&str; 5] =
-    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
-
 fn security(it: &Security, sharing: Sharing) -> v1::LinuxContainerSecurityContext {
     let masked = !it.unmasked_proc && !it.privileged;
-    let paths = |list: &[&str]| {
-        if masked { list.iter().map(|path| (*path).to_owned()).collect() } else { Vec::new() }
-    };
     v1::LinuxContainerSecurityContext {
         capabilities: Some(v1::Capability {
             add_capabilities: it.caps_add.clone(),
@@ -370,8 +350,8 @@ fn security(it: &Security, sharing: Sharing) -> v1::LinuxContainerSecurityContex
         readonly_rootfs: it.readonly_rootfs,
         supplemental_groups: it.groups.clone(),
         no_new_privs: it.no_new_privs,
-        masked_paths: paths(&MASKED),
-        readonly_paths: paths(&READ_ONLY),
+        masked_paths: if masked { masks::hidden() } else { Vec::new() },
+        readonly_paths: if masked { masks::read_only() } else { Vec::new() },
         seccomp: Some(profile(&it.seccomp)),
         apparmor: it.apparmor.as_ref().map(profile),
         selinux_options: it.selinux.clone().map(|[user, role, r#type, level]| v1::SeLinuxOption {

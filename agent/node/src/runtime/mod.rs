@@ -8,6 +8,7 @@ mod convert;
 pub mod cri;
 mod disk_use;
 pub(crate) mod durable;
+mod masks;
 pub mod memory;
 mod progress;
 mod spec;

@@ -34,6 +34,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::Key;
 use kijabi_common::tasks::Shutdown;
 use rustix::fs::StatVfs;
+use rustix::io::Errno;
 use rustix::mount::MountFlags;
 
 use self::claim::Claims;
@@ -405,16 +406,25 @@ pub(crate) fn is_mounted(place: &Path) -> bool {
     mounts_below(place).iter().any(|point| point == place)
 }
 
+/// Mounts a tmpfs that is never swapped out, where the kernel can do that.
 fn mount_tmpfs(place: &Path, options: &str) -> Result<(), String> {
-    let options = std::ffi::CString::new(options).map_err(|error| error.to_string())?;
-    rustix::mount::mount(
-        "tmpfs",
-        place,
-        "tmpfs",
-        MountFlags::NOSUID | MountFlags::NODEV,
-        options.as_c_str(),
-    )
-    .map_err(|error| format!("mounting a tmpfs at {}: {error}", place.display()))
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    let mount = |options: &str| {
+        let options = std::ffi::CString::new(options).map_err(|_| Errno::INVAL)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        rustix::mount::mount("tmpfs", place, "tmpfs", flags, options.as_c_str())
+    };
+    let mut mounted = mount(&format!("{options},noswap"));
+    // Before Linux 6.4, and in a user namespace.
+    if mounted == Err(Errno::INVAL) {
+        mounted = mount(options);
+        if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
+            WARNING.call_once(|| {
+                tracing::warn!("swap is on and tmpfs lacks `noswap`: Secrets can reach the disk");
+            });
+        }
+    }
+    mounted.map_err(|error| format!("mounting a tmpfs at {}: {error}", place.display()))
 }
 
 #[cfg(test)]
