@@ -52,8 +52,24 @@ pub async fn configure(
 
 /// The pod range of the CNI configuration that is on disk.
 pub fn configured_range(names: &Names) -> Option<Ipv4Net> {
-    let file: serde_json::Value = serde_json::from_slice(&std::fs::read(file(names)).ok()?).ok()?;
+    let file = configuration(names)?;
     cidr::parse(file["plugins"][0]["ipam"]["ranges"][0][0]["subnet"].as_str()?).ok()
+}
+
+fn configuration(names: &Names) -> Option<serde_json::Value> {
+    serde_json::from_slice(&std::fs::read(file(names)).ok()?).ok()
+}
+
+/// Keeps the plugins that others have added to the `present` file, as Istio and Linkerd do.
+fn with_chained(mut own: serde_json::Value, present: &serde_json::Value) -> serde_json::Value {
+    if let Some(plugins) = own["plugins"].as_array_mut() {
+        let mut chained = present["plugins"].as_array().cloned().unwrap_or_default();
+        chained.retain(|it| {
+            it["type"].is_string() && plugins.iter().all(|ours| ours["type"] != it["type"])
+        });
+        plugins.append(&mut chained);
+    }
+    own
 }
 
 fn file(names: &Names) -> PathBuf {
@@ -104,13 +120,14 @@ impl Bridge {
         let is_gone = links.device(&names.bridge()).is_none();
         let attached = if is_gone { attachments::read(names) } else { Vec::new() };
         batch("ip", &self.repairs(&links, &attached)).await?;
-        let (file, wanted) = (file(names), format!("{:#}", self.conflist(mtu)));
-        if std::fs::read_to_string(&file).is_ok_and(|old| old == wanted) {
+        let present = configuration(names).unwrap_or_default();
+        let (file, wanted) = (file(names), with_chained(self.conflist(mtu), &present));
+        if present == wanted {
             return Ok(());
         }
         // Renamed into place: containerd watches the directory and must not read half a file.
         let part = names.cni_conf().join(".10-kijabi.part");
-        std::fs::write(&part, wanted).map_err(Error::file(&part))?;
+        std::fs::write(&part, format!("{wanted:#}")).map_err(Error::file(&part))?;
         std::fs::rename(&part, &file).map_err(Error::file(&file))
     }
 

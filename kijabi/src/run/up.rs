@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_apiserver::{ApiServer, Ipv4Cidr};
+use kijabi_client::well_known::CONTROL_PLANE;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
@@ -199,11 +200,21 @@ async fn start_clients(
 /// is done as the administrator, as soon as the Node is there.
 pub(crate) async fn label_control_plane(admin: kube::Client, node_name: String) {
     let nodes: Api<Node> = Api::all(admin);
-    let labels = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
-    let patch = Patch::Merge(labels);
-    while nodes.patch_metadata(&node_name, &PatchParams::default(), &patch).await.is_err() {
+    while add_role(&nodes, &node_name).await.is_err() {
         tokio::time::sleep(NODE_POLL).await;
     }
+}
+
+/// A label that is there keeps its value: manifests for k3s select `true`.
+async fn add_role(nodes: &Api<Node>, name: &str) -> kube::Result<()> {
+    let found = nodes.get(name).await?.metadata;
+    if found.labels.is_some_and(|labels| labels.contains_key(CONTROL_PLANE)) {
+        return Ok(());
+    }
+    let metadata =
+        json!({"resourceVersion": found.resource_version, "labels": {CONTROL_PLANE: ""}});
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    nodes.patch_metadata(name, &PatchParams::default(), &patch).await.map(drop)
 }
 
 async fn agent_config(

@@ -10,7 +10,7 @@ import requests
 import yaml
 from kubernetes.utils import parse_quantity
 
-from harness import condition, conformance, container, eventually, pod
+from harness import condition, conformance, container, eventually, lab, pod
 from harness.pods import container_status
 from harness.private_node import NAME
 
@@ -143,6 +143,47 @@ def test_status_shows_that_a_mount_could_not_be_recursive(solo):
 def test_containers_may_use_transparent_huge_pages(solo):
     (own,) = re.findall("THP_enabled.*\n", Path("/proc/self/status").read_text())
     assert solo.run(pod("p", container("grep THP_enabled /proc/self/status"))) == own
+
+
+def test_side_channels_are_masked(node, solo):
+    # Virtual machines have neither, so the agent is shown such a CPU, and runc's orders are checked.
+    cpu = "/sys/devices/system/cpu/cpu0"
+    lab.run(*node.enter, "sh", "-ec", f"mount -t tmpfs none {cpu}; mkdir {cpu}/thermal_throttle")
+    try:
+        found = container_status(solo.start(pod("p")))["containerID"].split("/")[-1]
+    finally:
+        lab.run(*node.enter, "umount", cpu)
+    ctr = ["ctr", "-a", node.agent / "containerd/c.sock", "-n", "k8s.io"]
+    masked = json.loads(lab.run(*ctr, "containers", "info", found))["Spec"]["linux"]["maskedPaths"]
+    assert {"/sys/devices/virtual/powercap", f"{cpu}/thermal_throttle"} <= set(masked)
+
+
+def test_volumes_in_memory_are_not_swapped(solo, tmp_path):
+    if subprocess.run([*"unshare --mount mount -t tmpfs -o noswap none".split(), tmp_path]).returncode:
+        pytest.skip("the kernel's tmpfs has no noswap")
+    solo.secrets.create({"metadata": {"name": "s"}})
+    volumes = [{"name": "s", "secret": {"secretName": "s"}}, {"name": "m", "emptyDir": {"medium": "Memory"}}]
+    mounts = [{"name": name, "mountPath": f"/{name}"} for name in "sm"]
+    main = container("awk '/noswap/ { print $2 }' /proc/mounts", volumeMounts=mounts)
+    places = solo.run(pod("p", main, volumes=volumes)).split()
+    assert {Path(it).name for it in places} >= {"s", "m", "serviceaccount"}
+
+
+def test_a_restart_keeps_the_role_label_and_a_chained_plugin(node, solo):
+    role = "node-role.kubernetes.io/control-plane"
+    solo.nodes.wait(NAME, lambda it: it["metadata"]["labels"][role] == "")
+    solo.nodes.patch(NAME, {"metadata": {"labels": {role: "true"}}})
+    file, aside = node.agent / "cni/net.d/10-kijabi.conflist", node.directory / "conflist"
+    network = json.loads(file.read_text())
+    network["plugins"].append({"type": "tuning", "sysctl": {"net.ipv4.tcp_keepalive_time": "777"}})
+    # The agent's own part is still repaired.
+    aside.write_text(json.dumps(network).replace('"hairpinMode": true', '"hairpinMode": false'))
+    aside.rename(file)
+    node.restart(**SETTINGS)
+    eventually(lambda: json.loads(file.read_text()) == network)
+    for name in "ab":
+        assert solo.run(pod(name, container("cat /proc/sys/net/ipv4/tcp_keepalive_time"))) == "777\n"
+    assert solo.nodes.get(NAME)["metadata"]["labels"][role] == "true"
 
 
 def test_static_pod(node, solo):
