@@ -163,6 +163,8 @@ pub const HISTORY_CLOCK_SKEW_MS: u64 = 5_000;
 pub const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a peer may be silent while its history is copied.
 pub const HISTORY_PEER_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Objects whose erasure one request writes to the store concurrently.
+pub(crate) const HISTORY_ERASURES_AT_ONCE: usize = 64;
 /// Bytes of a client program's name that are kept.
 pub const HISTORY_CLIENT_BYTES_MAX: usize = 64;
 /// Changes in one answer, unless the request says how many.

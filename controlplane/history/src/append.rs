@@ -211,10 +211,14 @@ impl Batch<'_> {
     /// Writes it all.
     pub fn commit(mut self) -> Result<(), Error> {
         self.write()?;
-        for id in &self.erased {
+        self.erased.sort();
+        for ids in
+            self.erased.chunk_by(|a, b| a.resource == b.resource && a.namespace == b.namespace)
+        {
             // This also writes the memory table out, which ends the log that has them.
             self.history.db.flush()?;
-            self.history.db.compact_range(Some(id.prefix()), Some(id.end()));
+            let (from, to) = (ids.first().map(ObjectId::prefix), ids.last().map(ObjectId::end));
+            self.history.db.compact_range(from, to);
         }
         Ok(())
     }

@@ -110,7 +110,7 @@ impl History {
         Ok(page)
     }
 
-    fn read(
+    pub(crate) fn read(
         &self,
         cursor: &mut Cursor<'_>,
         id: ObjectId,
@@ -137,7 +137,7 @@ impl History {
 }
 
 /// The change before the key `bound`, of the query's object or else of `namespace`.
-fn previous(
+pub(crate) fn previous(
     cursor: &mut Cursor<'_>,
     query: &Query,
     namespace: &str,

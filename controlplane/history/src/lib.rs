@@ -11,6 +11,7 @@ pub mod delta;
 mod dump;
 mod expire;
 mod keys;
+mod known;
 mod latest;
 pub mod limits;
 mod past;
@@ -24,6 +25,7 @@ pub use changes::{Changes, Found, Position, Query};
 pub use database::{History, Settings, Summary};
 pub use dump::{IMPORT_FILE, dump_directory, exists, inspect};
 pub use keys::ObjectId;
+pub use known::Known;
 pub use past::{Past, State};
 pub use stored::{Author, Gap, Operation};
 

@@ -201,6 +201,87 @@ def test_an_erased_past_leaves_the_disk(api):
     assert not on_disk(api.directory, "Kx57-leaked")
 
 
+def test_the_past_of_dependents_leaves_the_disk(api):
+    def owned_by(owner):
+        identity = {key: owner["metadata"][key] for key in ("name", "uid")}
+        return {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", **identity}]}
+
+    top = config_map(api, "top", "1")
+    orphan = config_map(api, "orphan", "Qp91-copied", **owned_by(top))
+    for number in range(70):
+        config_map(api, f"leaf-{number}", "Qp91-copied", **owned_by(orphan))
+    api.configmaps.patch("orphan", {"metadata": {"ownerReferences": None}})
+    config_map(api, "other", "1")
+    api.configmaps.delete_collection()
+    of = {"namespace": api.namespace, "resource": "configmaps"}
+    assert changes(api, **of) and on_disk(api.directory, "Qp91-copied")
+    answer = api.request(
+        "DELETE", "/history/changes", params={**of, "name": "top", "dependents": "true"}
+    ).json()
+    assert (answer["erased"], answer["existing"]) == ({"configmaps": 72}, {})
+    assert {it["name"] for it in changes(api, **of) if it["operation"] != "erased"} == {"other"}
+    assert not on_disk(api.directory, "Qp91-copied")
+
+
+def hand_over(api):
+    """Deletes the namespace as its controller would, and gives its name to Bob."""
+    api.namespaces.delete(api.namespace)
+    api.configmaps.delete_collection()
+    api.namespaces.replace(f"{api.namespace}/finalize", api.namespaces.get(api.namespace) | {"spec": {}})
+    api.namespaces.wait_gone(api.namespace)
+    api.namespaces.create({"metadata": {"name": api.namespace}})
+    eventually(lambda: config_map(api, "app", "second"))
+    grant(api, "bob", rule("get list watch", "*"), rule("delete", "changes", "history.kijabi.io"))
+
+
+def assert_only_own_past(api, then):
+    bob, of = api.as_user("bob"), {"namespace": api.namespace, "resource": "configmaps"}
+    eventually(bob.configmaps.list)
+    now(api)
+    api.configmaps.patch("app", {"data": {"b": (own := os.urandom(4).hex())}})
+    for params in ({}, {"namespace": api.namespace}, of, {**of, "name": "app"}):
+        seen = json.dumps(changes(bob, **params, objects="true", limit=3))
+        assert own in seen and "first" not in seen
+    assert "first" not in json.dumps(changes(bob, resource="namespaces", name=api.namespace, objects="true"))
+    past = at(bob, then).configmaps
+    assert {refused(call).code for call in (past.list, past.watch, lambda: past.get("app"))} == {403}
+    assert at(bob, now(api)).configmaps.names() == ["app"]
+    assert at(api, then).configmaps.get("app")["data"] == {"a": "first"}
+
+
+@pytest.mark.parametrize("in_a_gap", [False, True])
+def test_rights_in_a_namespace_reach_back_to_its_creation(servers, in_a_gap):
+    store = servers.store()
+    flags = (
+        f"--history-dir={servers.directory}/history",
+        f"--token-auth-file={servers.file('tokens', TOKENS)}",
+    )
+    api = servers.apiserver(*flags, store=store).within("team")
+    api.get("/history")
+    api.namespaces.create({"metadata": {"name": "team", "labels": {"tenant": "first"}}})
+    for name in ("app", "first"):
+        config_map(api, name, "first")
+    then = now(api)
+    if in_a_gap:
+        stop(api.process)
+        other = servers.apiserver(store=store)
+        hand_over(other.within("team"))
+        revision = config_map(other, "last", "1")["metadata"]["resourceVersion"]
+        stop(other.process)
+        run("etcdctl", f"--endpoints={next(iter(store))}", "compact", revision)
+        api = servers.apiserver(*flags, store=store).within("team")
+        eventually(lambda: api.get("/history")["gaps"])
+    else:
+        hand_over(api)
+    assert_only_own_past(api, then)
+
+    theirs = {"namespace": "team", "resource": "configmaps", "name": "first"}
+    assert refused(api.as_user("bob").request, "DELETE", "/history/changes", params=theirs).code == 404
+    for erased in (theirs, {"resource": "namespaces", "name": "team"}):
+        api.request("DELETE", "/history/changes", params=erased)
+    assert_only_own_past(api, then)
+
+
 def test_bad_input_is_named(api):
     begins = api.get("/history")["begins"]
     tomorrow = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1)).isoformat()

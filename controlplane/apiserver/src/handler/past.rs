@@ -16,10 +16,10 @@ use super::{Call, Handlers, watch};
 use crate::body;
 use crate::cache::{Entry, Selection};
 use crate::exchange::{self, Response};
-use crate::history::{self, key_of};
+use crate::history::{self, Reach, Reading, key_of};
 use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
 use crate::negotiate::{ListMeta, ListWriter};
-use crate::status::ApiError;
+use crate::status::{ApiError, GroupResource};
 use crate::storage::{Record, Revision};
 
 impl Handlers {
@@ -68,13 +68,29 @@ impl Handlers {
         }
     }
 
+    /// The history, if the right by which the request was authorized reaches back to `at`.
+    async fn reading_for(&self, call: &Call, at: u64) -> Result<Reading, ApiError> {
+        let recording = self.registry().history().ok_or_else(history::turned_off)?;
+        let reading = recording.read().await?;
+        if let Some(authorizer) = self.authorizer() {
+            let mut reach = Reach::new(recording, &reading, authorizer, &call.user);
+            if reach.since(&call.info).await?.is_some_and(|since| at < since) {
+                let namespace = &call.info.namespace;
+                let why =
+                    format!("rights in namespace {namespace:?} reach back only to its creation");
+                return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));
+            }
+        }
+        Ok(reading)
+    }
+
     async fn past_page(
         &self,
         call: &Call,
         options: &ListOptions,
         at: u64,
     ) -> Result<Page, ApiError> {
-        let reading = self.registry().history().ok_or_else(history::turned_off)?.read().await?;
+        let reading = self.reading_for(call, at).await?;
         let is_one_namespace = !call.kind.namespaced || !call.namespace.is_empty();
         if let Some(warning) = reading.check(at, is_one_namespace.then_some(&call.namespace))? {
             call.warnings.add(warning);

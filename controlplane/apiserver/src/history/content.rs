@@ -1,7 +1,8 @@
 //! What the history keeps of which keys of the store, and how that is encrypted.
 
 use bytes::Bytes;
-use kijabi_history::{Content, Error, ObjectId};
+use kijabi_history::{Content, Error, ObjectId, State};
+use kijabi_meta::catalogue::Catalogue;
 use kijabi_meta::kind::Kind;
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -9,6 +10,7 @@ use tokio::runtime::Handle;
 use crate::status::ApiError;
 use crate::storage::{Client, Revision, decode, split_key};
 
+pub(super) const NAMESPACES: &str = "namespaces";
 const LEASES: &str = "leases";
 const SECRETS: &str = "secrets";
 const NODES: &str = "minions";
@@ -25,6 +27,26 @@ pub(super) fn id_of(key: &[u8]) -> Option<ObjectId> {
 pub(crate) fn key_of(ObjectId { resource, namespace, name }: &ObjectId) -> Bytes {
     let slash = if namespace.is_empty() { "" } else { "/" };
     format!("/registry/{resource}/{namespace}{slash}{name}").into()
+}
+
+/// Group and plural of an object's resource, and its kind while that is served.
+pub(super) fn resource_of<'a>(
+    catalogue: &'a Catalogue,
+    id: &'a ObjectId,
+) -> (&'a str, &'a str, Option<&'a Kind>) {
+    let stored = catalogue.kinds().iter().find(|kind| kind.storage_prefix == id.resource);
+    match stored.map(|kind| kind.storage()) {
+        Some(kind) => (kind.group, kind.plural, Some(kind)),
+        None => {
+            let (group, plural) = id.resource.split_once('/').unwrap_or(("", &id.resource));
+            (group, plural, None)
+        }
+    }
+}
+
+/// The object in a state, if its content was kept and can be read.
+pub(super) fn object_of(id: &ObjectId, state: &State) -> Option<Value> {
+    decode(&key_of(id), &state.object, Revision(state.revision)).ok()
 }
 
 /// What is kept of an object's content.

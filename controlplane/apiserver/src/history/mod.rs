@@ -3,8 +3,11 @@
 //! `recorder` follows the store, `relist` and `peers` close what it missed, `routes` and the handlers'
 //! `past` read. No write of the cluster ever waits for any of this. See docs/design/history.md.
 
+mod automatic;
 mod content;
+mod erase;
 mod peers;
+mod reach;
 mod recorder;
 mod relist;
 mod routes;
@@ -26,6 +29,7 @@ use crate::user::User;
 
 pub(crate) use content::{key_of, refuse_if_not_kept};
 pub(crate) use peers::Peers;
+pub(crate) use reach::Reach;
 pub(crate) use recorder::Recorder;
 pub use routes::HistoryRoutes;
 

@@ -3,22 +3,24 @@
 //! Any authenticated user reaches these. What is shown of an object is decided here, by the rights on
 //! that object.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use kijabi_common::tasks;
-use kijabi_history::{Found, Gap, ObjectId, Operation, Position, Query, State};
+use kijabi_history::{Found, Gap, ObjectId, Operation, Position, Query};
 use kijabi_meta::catalogue::Catalogue;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::automatic::is_automatic;
+use super::content::{object_of, resource_of};
+use super::reach::{NEVER, Reach};
 use super::recorder::ERASED;
-use super::{Reading, Recording, key_of, parse_time, text, turned_off};
+use super::{Reading, Recording, erase, parse_time, text, turned_off};
 use crate::authz::Authorizer;
 use crate::body;
 use crate::exchange::{self, Response};
@@ -26,7 +28,7 @@ use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
-use crate::storage::{Cas, Key, Revision, decode, on_behalf};
+use crate::storage::{Key, on_behalf};
 use crate::user::User;
 
 pub(super) const DUMP_PATH: &str = "/history/dump";
@@ -130,41 +132,74 @@ impl HistoryRoutes {
             reading.begins(&subject.namespace)
         };
         let query = Query { since: query.since.max(reading.summary.begins), ..query };
-        let (authorizer, user) = (self.authorizer.clone(), user.clone());
+        let (authorizer, reader, kinds) =
+            (self.authorizer.clone(), user.clone(), catalogue.clone());
         let runtime = tokio::runtime::Handle::current();
-        let mut answer = reading
+        let page = reading
             .with(move |history| {
                 // A failing authorizer shows nothing.
-                let allows = |right: RequestInfo| {
-                    runtime.block_on(authorizer.allows(&user, &right)).unwrap_or(false)
+                let may_list = |all: &ObjectId| {
+                    let right = reading_right(&kinds, all);
+                    runtime.block_on(authorizer.allows(&reader, &right)).unwrap_or(false)
                 };
-                let (mut listable, mut authors) = (HashMap::new(), HashMap::new());
-                let page = history.changes(&query, &mut |id| {
+                let mut listable = HashMap::new();
+                history.changes(&query, &mut |id| {
                     let all = || ObjectId { name: String::new(), ..id.clone() };
-                    let may_list = |all: &ObjectId| allows(reading_right(&catalogue, all));
                     is_named
                         || (subject.resource.is_empty() || subject.resource == id.resource)
                             && *listable.entry(all()).or_insert_with_key(may_list)
-                })?;
-                let items = page.found.into_iter().map(|found| {
-                    let may_see =
-                        |namespace: &String| allows(right("get", GROUP, "authors", namespace, ""));
-                    let with_author =
-                        *authors.entry(found.id.namespace.clone()).or_insert_with_key(may_see);
-                    item(&catalogue, found, with_author)
-                });
-                let mut answer = json!({"items": items.collect::<Vec<_>>()});
-                if let Some(Position { time, revision }) = page.next {
-                    answer["continue"] = format!("{time}-{revision}").into();
-                }
-                Ok(answer)
+                })
             })
             .await?;
-        (answer["begins"], answer["gaps"]) = (text(begins).into(), gaps(&reading.summary.gaps));
+        let reach = Reach::new(recording, &reading, &self.authorizer, user);
+        let shown = self.within_reach(reach, user, page.found, is_named).await?;
+        let items = tasks::blocking(move || {
+            let items =
+                shown.into_iter().map(|(found, with_author)| item(&catalogue, found, with_author));
+            items.collect::<Value>()
+        });
+        let mut answer = json!({"begins": text(begins), "gaps": gaps(&reading.summary.gaps)});
+        answer["items"] = items.await.map_err(ApiError::internal)?;
+        if let Some(Position { time, revision }) = page.next {
+            answer["continue"] = format!("{time}-{revision}").into();
+        }
         Ok(answer)
     }
 
-    /// Writes a key that every recorder finds, by its watch or by a relist, for as long as it matters.
+    /// The changes to which the user's rights reach back, each with whether its author may be seen.
+    async fn within_reach(
+        &self,
+        mut reach: Reach<'_>,
+        user: &User,
+        changes: Vec<Found>,
+        is_named: bool,
+    ) -> Result<Vec<(Found, bool)>, ApiError> {
+        let (catalogue, mut shown) = (self.registry.catalogue(), Vec::new());
+        let mut known: HashMap<ObjectId, (Option<u64>, u64)> = HashMap::new();
+        for found in changes {
+            let mut asked = found.id.clone();
+            if !is_named {
+                asked.name.clear();
+            }
+            let (since, authors_since) = if let Some(times) = known.get(&asked) {
+                *times
+            } else {
+                let authors = right("get", GROUP, "authors", &asked.namespace, "");
+                let may_see = self.authorizer.allows(user, &authors).await.unwrap_or(false);
+                let authors = if may_see { reach.since(&authors).await? } else { Some(NEVER) };
+                let objects = reach.since(&reading_right(&catalogue, &asked)).await?;
+                *known.entry(asked).or_insert((objects, authors.unwrap_or(0)))
+            };
+            // An erasure is recent even if the object that it names was an earlier tenant's.
+            let is_dated = is_named || found.operation != Operation::Erased;
+            let time = found.at.time;
+            if since.is_none_or(|since| is_dated && time >= since) {
+                shown.push((found, time >= authors_since));
+            }
+        }
+        Ok(shown)
+    }
+
     async fn erase(
         &self,
         recording: &Recording,
@@ -175,22 +210,32 @@ impl HistoryRoutes {
         if id.name.is_empty() {
             return Err(ApiError::bad_request("erasing needs a resource and a name"));
         }
-        self.authorizer
-            .authorize(user, &right("delete", GROUP, "changes", &id.namespace, ""))
+        let needed = right("delete", GROUP, "changes", &id.namespace, "");
+        self.authorizer.authorize(user, &needed).await?;
+        let (reading, catalogue) = (recording.read().await?, self.registry.catalogue());
+        let since = Reach::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
+        let (kinds, with_dependents) = (catalogue.clone(), info.query.flag("dependents"));
+        let levels = reading
+            .with(move |history| {
+                erase::select(history, &kinds, &id, with_dependents, since.unwrap_or(0))
+            })
             .await?;
-        let (client, object) = (&recording.client, key_of(&id));
-        let key = Key::object(ERASED, "", &format!("{:x}", Sha256::digest(&object)))?;
-        let lease = client
-            .grant_lease(recording.config.retention.as_secs().min(1 << 32) as i64 + 1)
-            .await?;
-        let mut expected = Revision(0);
-        while let Cas::Changed(there) =
-            client.replace(&key, expected, object.to_vec(), lease).await?
-        {
-            expected = there.map_or(Revision(0), |there| there.revision);
+        if levels.is_empty() {
+            return Err(ApiError::unknown_resource().saying("the history has no such object", ""));
         }
-        recording.read().await?;
-        Ok(json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}))
+        erase::run(recording, &levels).await?;
+        let count = |holds: fn(&erase::Candidate) -> bool| {
+            let mut counts = BTreeMap::<String, usize>::new();
+            for object in levels.iter().flatten().filter(|it| holds(it)) {
+                *counts.entry(resource_name(&catalogue, &object.id)).or_default() += 1;
+            }
+            counts
+        };
+        let (erased, existing) = (count(|it| it.has_past), count(|it| it.exists));
+        Ok(json!({
+            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
+            "erased": erased, "existing": existing,
+        }))
     }
 
     async fn dump(&self, recording: &Recording, user: &User) -> Result<Response, ApiError> {
@@ -228,7 +273,7 @@ fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
     let given = |name| info.query.get(name).filter(|value| !value.is_empty());
     let time = |name| given(name).map(parse_time).transpose();
     let until = time("until")?.into_iter().chain(info.at).min();
-    let mut before = Position { time: until.map_or(u64::MAX >> 8, |until| until + 1), revision: 0 };
+    let mut before = Position { time: until.map_or(NEVER, |until| until + 1), revision: 0 };
     if let Some(token) = given("continue") {
         let parts = token.split_once('-').and_then(|(time, revision)| {
             Some(Position { time: time.parse().ok()?, revision: revision.parse().ok()? })
@@ -276,27 +321,20 @@ fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
     right(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
 }
 
-/// Group and plural of an object's resource, and its kind while that is served.
-fn resource_of<'a>(
-    catalogue: &'a Catalogue,
-    id: &'a ObjectId,
-) -> (&'a str, &'a str, Option<&'a kijabi_meta::kind::Kind>) {
-    let stored = catalogue.kinds().iter().find(|kind| kind.storage_prefix == id.resource);
-    match stored.map(|kind| kind.storage()) {
-        Some(kind) => (kind.group, kind.plural, Some(kind)),
-        None => {
-            let (group, plural) = id.resource.split_once('/').unwrap_or(("", &id.resource));
-            (group, plural, None)
-        }
+/// `deployments.apps`.
+fn resource_name(catalogue: &Catalogue, id: &ObjectId) -> String {
+    match resource_of(catalogue, id) {
+        ("", plural, _) => plural.to_owned(),
+        (group, plural, _) => format!("{plural}.{group}"),
     }
 }
 
 fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
-    let (group, plural, kind) = resource_of(catalogue, &found.id);
+    let (.., kind) = resource_of(catalogue, &found.id);
     let mut item = json!({
         "time": text(found.at.time),
         "resourceVersion": found.at.revision.to_string(),
-        "resource": if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") },
+        "resource": resource_name(catalogue, &found.id),
         "apiVersion": kind.map(|kind| kind.api_version()).unwrap_or_default(),
         "kind": kind.map(|kind| kind.kind).unwrap_or_default(),
         "namespace": found.id.namespace,
@@ -312,15 +350,16 @@ fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
         item["missingSince"] = text(found.missing_since).into();
     }
     if let Some(author) = found.author {
+        if is_automatic(&author) {
+            item["automatic"] = true.into();
+        }
         (item["verb"], item["subresource"]) = (author.verb.into(), author.subresource.into());
         if with_author {
             (item["user"], item["client"]) = (author.user.into(), author.client.into());
         }
     }
-    let object =
-        |state: State| decode(&key_of(&found.id), &state.object, Revision(state.revision)).ok();
     for (side, state) in [("before", found.before), ("after", found.after)] {
-        if let Some(object) = state.and_then(object) {
+        if let Some(object) = state.and_then(|state| object_of(&found.id, &state)) {
             (item["apiVersion"], item["kind"]) =
                 (object["apiVersion"].clone(), object["kind"].clone());
             item[side] = object;

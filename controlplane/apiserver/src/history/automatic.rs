@@ -1,0 +1,28 @@
+//! Tells the writes of the cluster's own components, and of autoscalers, from those of users.
+
+use kijabi_history::Author;
+
+const COMPONENTS: [&str; 4] = ["apiserver", "kube-", "kijabi-", "node:"];
+/// How the names of controllers' service accounts in `kube-system` end. People keep accounts there, too.
+const CONTROLLERS: [&str; 8] = [
+    "-controller",
+    "-controller-manager",
+    "-autoscaler",
+    "-garbage-collector",
+    "-binder",
+    "-publisher",
+    "-signer",
+    "-cleaner",
+];
+
+pub(super) fn is_automatic(author: &Author) -> bool {
+    let Some(name) = author.user.strip_prefix("system:") else { return false };
+    let Some(account) = name.strip_prefix("serviceaccount:") else {
+        return COMPONENTS.iter().any(|start| name.starts_with(start));
+    };
+    let is_autoscaler = author.subresource == "scale" && !author.client.starts_with("kubectl");
+    is_autoscaler
+        || account.starts_with("kube-system:kijabi-")
+        || account.starts_with("kube-system:")
+            && CONTROLLERS.iter().any(|end| account.ends_with(end))
+}

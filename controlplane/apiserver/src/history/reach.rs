@@ -1,0 +1,160 @@
+//! How far back a right reaches. A cluster-wide one covers the whole history. One that holds in a
+//! namespace only does not cover earlier namespaces of that name, which may have been another tenant's.
+
+use std::collections::HashMap;
+
+use kijabi_history::{Error, Found, History, ObjectId, Operation, Position, Query, State};
+use serde_json::Value;
+
+use super::content::{NAMESPACES, object_of};
+use super::{Reading, Recording, parse_time};
+use crate::authz::Authorizer;
+use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CLOCK_SKEW_MS};
+use crate::request::RequestInfo;
+use crate::status::ApiError;
+use crate::storage::Key;
+use crate::user::User;
+
+/// Later than any change.
+pub(super) const NEVER: u64 = u64::MAX >> 8;
+/// A `creationTimestamp` has whole seconds.
+const SECOND: u64 = 1_000;
+
+/// Answers for one request of one user.
+pub(crate) struct Reach<'a> {
+    recording: &'a Recording,
+    reading: &'a Reading,
+    authorizer: &'a Authorizer,
+    user: &'a User,
+    /// By namespace, and by whether the Namespace object is meant rather than its contents.
+    starts: HashMap<(String, bool), u64>,
+}
+
+impl<'a> Reach<'a> {
+    pub(crate) fn new(
+        recording: &'a Recording,
+        reading: &'a Reading,
+        authorizer: &'a Authorizer,
+        user: &'a User,
+    ) -> Self {
+        Self { recording, reading, authorizer, user, starts: HashMap::new() }
+    }
+
+    /// The time from which a right that the user has applies; `None` if it is cluster-wide.
+    pub(crate) async fn since(&mut self, right: &RequestInfo) -> Result<Option<u64>, ApiError> {
+        let everywhere = RequestInfo { namespace: String::new(), ..right.clone() };
+        if right.namespace.is_empty()
+            || self.authorizer.allows(self.user, &everywhere).await.unwrap_or(false)
+        {
+            return Ok(None);
+        }
+        let is_itself = right.api_group.is_empty() && right.resource == NAMESPACES;
+        let key = (right.namespace.clone(), is_itself);
+        if let Some(start) = self.starts.get(&key) {
+            return Ok(Some(*start));
+        }
+        let start = self.start(&right.namespace, is_itself).await?;
+        self.starts.insert(key, start);
+        Ok(Some(start))
+    }
+
+    async fn start(&self, name: &str, is_itself: bool) -> Result<u64, ApiError> {
+        // From the store: a history that has stopped may still show the earlier namespace.
+        let (record, _) = self.recording.client.get(&Key::object(NAMESPACES, "", name)?).await?;
+        let Some(record) = record else { return Ok(NEVER) };
+        let (live, reading) = (record.object()?, self.reading.clone());
+        let id = ObjectId { resource: NAMESPACES.into(), name: name.into(), ..ObjectId::default() };
+        let scope = Query {
+            object: is_itself.then(|| id.clone()),
+            namespace: Some(name.to_owned()),
+            ..Query::default()
+        };
+        self.reading
+            .with(move |_| after_predecessors(&reading, &id, &live["metadata"], scope))
+            .await
+    }
+}
+
+/// The time just after the last change in `scope` that may belong to an earlier namespace; 0 if none.
+fn after_predecessors(
+    reading: &Reading,
+    id: &ObjectId,
+    live: &Value,
+    scope: Query,
+) -> Result<u64, Error> {
+    let history = &*reading.history;
+    let is_live = |state: Option<&State>| {
+        let object = state.and_then(|state| object_of(id, state));
+        object.is_some_and(|object| object["metadata"]["uid"] == live["uid"])
+    };
+    let own = Query { object: Some(id.clone()), with_states: true, ..Query::default() };
+    let creation = newest(history, own, NEVER, &|it| {
+        is_live(it.after.as_ref()) && !is_live(it.before.as_ref())
+    })?;
+    let skew = 2 * HISTORY_CLOCK_SKEW_MS;
+    let last = match creation {
+        // A relist found it, together with changes whose earlier side is the predecessor's.
+        Some(Found { at, missing_since: 1.., .. }) => {
+            newest(history, scope, at.time + skew, &|it| {
+                it.missing_since > 0 || it.at.time < at.time
+            })?
+        }
+        // Near the creation revisions decide, because the servers' clocks differ.
+        Some(Found { at, .. }) => {
+            let is_older = |it: &Found| it.at.revision < at.revision || it.at.time + skew < at.time;
+            let end = end_of(history, &scope, reading.now + skew, &is_older)?;
+            newest(history, scope, end, &is_older)?
+        }
+        // The creation has expired, was erased, or is not recorded yet.
+        None => {
+            let stamp = live["creationTimestamp"].as_str().unwrap_or_default();
+            let Ok(created) = parse_time(stamp) else { return Ok(NEVER) };
+            let mut gaps = reading.summary.gaps.iter();
+            if let Some(gap) = gaps.rfind(|gap| gap.from < created + SECOND && created <= gap.to) {
+                return Ok(if gap.to == reading.now { NEVER } else { gap.to + 1 });
+            }
+            newest(history, scope, created + SECOND + skew, &|it| {
+                it.operation == Operation::Deleted || it.at.time < created
+            })?
+        }
+    };
+    Ok(last.map_or(0, |last| last.at.time + 1))
+}
+
+/// Bisects for the first time before which there is a change that is not older.
+fn end_of(
+    history: &History,
+    scope: &Query,
+    latest: u64,
+    is_older: &dyn Fn(&Found) -> bool,
+) -> Result<u64, Error> {
+    let (mut low, mut high) = (0, latest);
+    while low < high {
+        let time = u64::midpoint(low, high);
+        let query = Query { before: Position { time, revision: 0 }, limit: 1, ..scope.clone() };
+        if history.changes(&query, &mut |_| true)?.found.iter().all(is_older) {
+            low = time + 1;
+        } else {
+            high = time;
+        }
+    }
+    Ok(high)
+}
+
+/// The newest change before `time` of which `holds` is true.
+fn newest(
+    history: &History,
+    query: Query,
+    time: u64,
+    holds: &dyn Fn(&Found) -> bool,
+) -> Result<Option<Found>, Error> {
+    let before = Position { time, revision: 0 };
+    let mut query = Query { before, limit: HISTORY_CHANGES_DEFAULT, ..query };
+    loop {
+        let page = history.changes(&query, &mut |_| true)?;
+        match (page.found.into_iter().find(holds), page.next) {
+            (None, Some(next)) => query.before = next,
+            (found, _) => return Ok(found),
+        }
+    }
+}
