@@ -113,7 +113,7 @@ pub struct History {
     /// One line for each change, without the difference.
     #[arg(long)]
     pub(crate) brief: bool,
-    /// Erase the object's past on every API server, after asking.
+    /// Erase the past of the object and its dependents on every API server, after asking.
     #[arg(long, requires = "words")]
     #[arg(conflicts_with_all = ["all_namespaces", "since", "until", "limit", "deleted", "all", "brief"])]
     pub(crate) erase: bool,

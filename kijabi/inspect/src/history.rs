@@ -1,15 +1,14 @@
-//! `kijabi history`: changes with their authors and differences, and erasing an object's past.
+//! `kijabi history`: changes with their authors and differences.
 
 use anyhow::ensure;
-use http::Method;
 use serde_json::json;
 
 use crate::cli::History;
 use crate::past::{Change, Changes, Extent, Filter, Gap, Operation};
-use crate::resources::{Catalog, Target};
-use crate::session::{Session, with_query};
+use crate::resources::{Catalog, DEFINITIONS, Resource};
+use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::{diff, limits, moment};
+use crate::{diff, erase, limits, moment};
 
 pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
@@ -17,9 +16,9 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
     let mut filter = Filter { namespace: namespace.to_owned(), ..Filter::default() };
     if !args.words.is_empty() {
-        let target = Catalog::discover(&session).await?.target(namespace, &args.words)?;
+        let target = catalog_for(&session, &args.words[0]).await?.target(namespace, &args.words)?;
         if args.erase {
-            return erase(&session, &target, &args).await;
+            return erase::run(&session, &target, &args).await;
         }
         let is_ambiguous = target.resource.namespaced && args.all_namespaces;
         ensure!(target.name.is_empty() || !is_ambiguous, "a name cannot be used with -A");
@@ -65,6 +64,21 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
         terminal::remark(&stop);
     }
     Ok(())
+}
+
+/// Today's resources, and the one that `word` names in full if its definition was deleted.
+async fn catalog_for(session: &Session, word: &str) -> anyhow::Result<Catalog> {
+    let mut catalog = Catalog::discover(session).await?;
+    let name = word.split('/').next().unwrap_or_default().to_lowercase();
+    if name.contains('.') && catalog.named(&name).is_err() {
+        let filter = Filter { resource: DEFINITIONS.into(), name, ..Filter::default() };
+        if let Ok(Some(Change { before: Some(definition), .. })) =
+            Changes::new(session, filter).next().await
+        {
+            catalog.add(Resource::defined_by(&definition));
+        }
+    }
+    Ok(catalog)
 }
 
 /// Whether a change is shown by default: status and Events would bury the rest.
@@ -113,17 +127,4 @@ fn print(args: &History, changes: &[Change], gaps: Vec<Gap>, whole: bool) -> any
         screen.line(Tone::Yellow, gap.text());
     }
     screen.flush()
-}
-
-async fn erase(session: &Session, target: &Target, args: &History) -> anyhow::Result<()> {
-    ensure!(!target.name.is_empty(), "--erase takes one object, such as {target}NAME");
-    if !args.yes {
-        terminal::confirm(&format!("Erase the past of {} for good?", target.in_full()))?;
-    }
-    let path = with_query("/history/changes", &Filter::of(target).selection());
-    session.write(Method::DELETE, &path, None).await?;
-    if args.display.is_json() {
-        return terminal::print_json(&json!({"erased": target.to_string()}));
-    }
-    terminal::print_line(&format!("The past of {} is erased.", target.in_full()))
 }

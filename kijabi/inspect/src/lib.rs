@@ -9,6 +9,7 @@ mod blame;
 mod cli;
 mod console;
 mod diff;
+mod erase;
 mod history;
 mod kubeconfig;
 mod limits;

@@ -12,7 +12,9 @@ pub(crate) const CHANGES_READ: usize = 20_000;
 pub(crate) const DIFF_TIME: Duration = Duration::from_secs(1);
 /// Writes of one object by `undo`, while its status keeps changing.
 pub(crate) const WRITE_ATTEMPTS: usize = 10;
-/// Owners above a pod that `trace` follows.
+/// How often `undo` looks whether a restored definition is served, and the pause between.
+pub(crate) const DEFINITION_POLLS: (usize, Duration) = (150, Duration::from_millis(200));
+/// Owners above a pod or claim that are followed.
 pub(crate) const OWNERS: usize = 4;
 /// Pods in different states that `why` explains for one workload.
 pub(crate) const PODS_EXPLAINED: usize = 3;

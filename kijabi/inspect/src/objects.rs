@@ -138,6 +138,12 @@ pub(crate) async fn pods_of(
     session.list(&path, &[("labelSelector", &selector.to_string())]).await
 }
 
+/// A workload's pod template, or else the object itself.
+pub(crate) fn pod_template(object: &Value) -> &Value {
+    let places = ["/spec/template", "/spec/jobTemplate/spec/template"];
+    places.iter().find_map(|place| object.pointer(place)).unwrap_or(object)
+}
+
 /// The names of the claims that a pod mounts.
 pub(crate) fn claims_of(pod: &Value) -> Vec<String> {
     let claim = |volume: &Value| match volume["persistentVolumeClaim"]["claimName"].as_str() {

@@ -122,6 +122,9 @@ pub(crate) struct Change {
     pub(crate) client: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) user: String,
+    /// Whether a component of the cluster or an autoscaler made it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) automatic: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) before: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,9 @@ use serde_json::Value;
 use crate::cli::Subject;
 use crate::session::{Session, api_path};
 
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
+pub(crate) const VOLUMES: &str = "persistentvolumes";
+pub(crate) const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 #[derive(Clone, Debug)]
@@ -25,6 +28,22 @@ pub(crate) struct Resource {
 }
 
 impl Resource {
+    /// The resource of a CustomResourceDefinition, in its storage version.
+    pub(crate) fn defined_by(definition: &Value) -> Self {
+        let spec = &definition["spec"];
+        let (group, plural) = (spec.text("group"), spec["names"].text("plural"));
+        let stored = spec.list("versions").iter().find(|it| it.flag("storage"));
+        Self {
+            group: group.to_owned(),
+            api_version: format!("{group}/{}", stored.map_or("", |it| it.text("name"))),
+            plural: plural.to_owned(),
+            kind: spec["names"].text("kind").to_owned(),
+            namespaced: spec.text("scope") == "Namespaced",
+            is_stored: true,
+            names: vec![plural.to_owned()],
+        }
+    }
+
     /// As the history names it: `deployments.apps`.
     pub(crate) fn id(&self) -> String {
         format!("{}.{}", self.plural, self.group).trim_end_matches('.').to_owned()
@@ -116,6 +135,10 @@ impl Catalog {
             }
         }
         Ok(Self(all))
+    }
+
+    pub(crate) fn add(&mut self, resource: Resource) {
+        self.0.push(resource);
     }
 
     pub(crate) fn named(&self, word: &str) -> anyhow::Result<&Resource> {

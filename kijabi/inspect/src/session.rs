@@ -96,7 +96,7 @@ impl Session {
         Self { at, ..self.clone() }
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         path: &str,

@@ -13,7 +13,7 @@ from harness.commands import Shell, has, moment, pki_of
 from harness.lab import hollow_cluster
 from harness.objects import named
 from harness.storage import claim
-from harness.workloads import NOWHERE, images, job, wait_pods, workload
+from harness.workloads import GATED, NOWHERE, images, job, wait_pods, workload
 
 HOSTILE = "\x1b]0;title\x07\x1b[2J\x9b31m\u202egnp.exe\rover"
 
@@ -218,6 +218,90 @@ def test_undo_brings_a_namespace_back(api, sh):
     (reference,) = api.configmaps.get("a-dependent")["metadata"]["ownerReferences"]
     assert reference["uid"] == api.configmaps.get("owner")["metadata"]["uid"]
     has(sh(f"kijabi undo ns/{api.namespace}"), "nothing differs")
+
+
+def test_undo_and_why_pass_over_the_autoscaler(api, sh):
+    alice = editor(api, sh, "alice")
+    api.deployments.create(workload("web", GATED, replicas=1))
+    first = moment(api)
+    release = {"replicas": 2, "template": {"spec": {"containers": [{"name": "main", "image": "web:2"}]}}}
+    api.deployments.patch("web", {"spec": release}, "strategic")
+    sh("kubectl autoscale deploy/web --min=3 --max=5")
+    api.deployments.wait("web", lambda it: it["spec"]["replicas"] == 3)
+    api.horizontalpodautoscalers.delete("web")
+    has(alice("kijabi why deploy/web"), "last changed", "busybox:1 → web:2")
+    for flags in ("", f"--to {first}"):
+        has(alice(f"kijabi undo deploy/web -y {flags}"), "a controller has set it since: spec.replicas")
+        spec = api.deployments.get("web")["spec"]
+        assert (spec["replicas"], images([spec["template"]])) == (3, ["busybox:1"])
+    alice("kubectl scale deploy/web --replicas=0")
+    alice("kijabi undo deploy/web -y")
+    assert api.deployments.get("web")["spec"]["replicas"] == 3
+
+
+def test_undo_takes_a_users_entry_out_of_a_list_and_leaves_a_controllers(api, sh):
+    api.nodes.create(named("spare"))
+    as_controller = "--as=system:serviceaccount:kube-system:node-controller"
+    sh(f"kubectl {as_controller} taint node spare example.com/first:NoSchedule")
+    assert "undo" not in sh("kijabi why node/spare")
+    has(sh.fails("kijabi undo node/spare -y"), "that a user changed")
+    sh("kubectl taint node spare example.com/mine:NoSchedule")
+    sh(f"kubectl {as_controller} taint node spare example.com/second:NoSchedule")
+    sh("kijabi undo node/spare -y")
+    taints = {it["key"] for it in api.nodes.get("spare")["spec"]["taints"] if "example" in it["key"]}
+    api.nodes.delete("spare")
+    assert taints == {"example.com/first", "example.com/second"}
+
+
+def test_the_next_apply_works_after_an_undo(api, sh):
+    def release(**data):
+        manifest = {"apiVersion": "v1", "kind": "ConfigMap", **named("app", data=data)}
+        return api.configmaps.patch("app", manifest, "apply", fieldManager="helm")["data"]
+
+    for accident in (lambda: release(a="bad"), lambda: api.configmaps.delete("app")):
+        release(a="good", b="old")
+        accident()
+        sh("kijabi undo cm/app -y")
+        assert api.configmaps.get("app")["data"] == {"a": "good", "b": "old"}
+        assert release(a="next") == {"a": "next"}
+
+
+def test_a_definition_comes_back_with_its_objects(api, sh):
+    (boats,) = crds.install(api, crds.definition(api, "Ferry"))
+    name = crds.name_of(boats)
+    boats.create(named("sunk"))
+    boats.delete("sunk")
+    boats.create(named("here", decks=1))
+    api.within("default").resource("Ferry").create(named("there", decks=2))
+    sh(f"kubectl delete crd {name}")
+    has(sh(f"kijabi history {name} -A --deleted"), "default ferry/there deleted")
+    has(sh(f"kijabi undo crd/{name} -y"), "ferry/there in namespace default created")
+    found = api.within(None).resource("Ferry").list()
+    assert {it["metadata"]["name"]: it["decks"] for it in found} == {"here": 1, "there": 2}
+    has(sh(f"kijabi undo crd/{name} -y"), "nothing differs")
+
+
+def test_erasing_takes_the_copies_and_names_what_remains(api, sh):
+    api.configmaps.create(named("web", data={"text": "unrelated"}))
+    sh("kubectl create deployment web --image=web:1 -- serve --password=hunter2")
+    wait_pods(api, "web", 1)
+    has(
+        sh.fails("kijabi history deploy/web -n default --erase -y"), "nothing was erased", "namespace default"
+    )
+    has(
+        sh("kijabi history deploy/web --erase -y"),
+        "keep their present content",
+        "replicasets.apps (1)",
+        "backups",
+    )
+    sh("kubectl delete deploy/web --cascade=foreground")
+    wait_pods(api, "web", 0)
+    everything = "kijabi history --all --limit 1000 -o json"
+    assert "hunter2" in sh(everything)
+    has(sh("kijabi history deploy/web --erase -y"), "is erased", "pods (1), replicasets.apps (1)")
+    assert "hunter2" not in has(sh(everything), "unrelated")
+    sh(f"kijabi history ns/{api.namespace} --erase -y")
+    assert "unrelated" not in sh(everything)
 
 
 def test_users_text_stays_text(api, sh):

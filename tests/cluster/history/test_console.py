@@ -139,6 +139,17 @@ def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
     eventually(lambda: has(tab.text("body"), "The console does not answer"))
 
 
+def test_what_was_not_examined_is_not_green(hollow, sh, tab):
+    namespace = hollow.new_namespace().namespace
+    sh(f"kubectl -n {namespace} create cronjob report --image=web:1 --schedule=@yearly")
+    with console(sh, "-n", namespace) as url:
+        tab.open(url)
+        shows(tab, "report", "@yearly", "Not examined")
+        tab.click("report")
+        shows(tab, "cronjob/report was not examined")
+        assert (tab.count(".verdict.done"), tab.count(".verdict.good")) == (1, 0)
+
+
 def test_logs_and_annotations_stay_text(api, tab, tmp_path):
     printer = container(f"echo '{MARKUP}'; printf '\\033[2Jred\\n'; sleep 3600")
     api.start(pod("evil", printer, metadata={"annotations": {"note": "plain"}}))

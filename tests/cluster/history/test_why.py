@@ -86,6 +86,46 @@ def test_services(hollow, sh):
     says(sh, "svc/manual", "no selector")
 
 
+def test_what_has_no_rule_is_not_called_healthy(hollow, sh):
+    sh("kubectl create ingress web --rule=shop.test/*=missing:80")
+    sh("kubectl create cronjob web --image=web:1 --schedule=@yearly")
+    sh("kubectl create pdb web --selector=app=web --min-available=1")
+    sh("kubectl create service externalname web --external-name=db.invalid")
+    for subject in ("ingress/web", "cronjob/web", "pdb/web", "svc/web", f"ns/{hollow.namespace}"):
+        answer = sh.json(f"kijabi why {subject}")
+        assert answer["healthy"] is None and "not examined" in str(answer)
+    sh("kubectl cordon hollow-0")
+    says(sh, "node/hollow-0", "is cordoned")
+    assert [sh.json(f"kijabi why node/hollow-{n}")["healthy"] for n in (0, 3)] == [False, True]
+
+
+def test_a_service_behind_a_network_policy(hollow, sh):
+    main = container(ports=[{"name": "http", "containerPort": 8080}])
+    hollow.start(pod("web", main, metadata={"labels": {"app": "web"}}))
+    sh("kubectl expose pod web --port=80 --target-port=8080")
+    hollow.networkpolicies.create(named("gate", spec={"podSelector": {}}))
+    says(sh, "svc/web", "NetworkPolicy gate", "no rule opens their port 8080")
+    for rule, healthy in [
+        ({"ports": [{"port": 80}]}, False),
+        ({"ports": [{"port": 8080, "protocol": "UDP"}]}, False),
+        ({"ports": [{"port": "http"}]}, True),
+        ({"ports": [{"port": 8000, "endPort": 9000}]}, True),
+        ({"from": [{"podSelector": {}}]}, None),
+    ]:
+        hollow.networkpolicies.patch("gate", {"spec": {"ingress": [rule]}})
+        assert sh.json("kijabi why svc/web")["healthy"] is healthy, rule
+
+
+def test_a_stateful_set_that_stays_stuck_after_its_repair(hollow, sh):
+    hollow.statefulsets.create(workload("db", NOWHERE, replicas=1))
+    assert "kubectl delete" not in says(sh, "sts/db", "has no node")
+    hollow.statefulsets.patch("db", {"spec": {"template": {"spec": {"nodeSelector": None}}}})
+    advice = f"kubectl delete pod/db-0 -n {hollow.namespace}"
+    says(sh, "sts/db", advice)
+    sh(advice)
+    says(sh, "sts/db", "1 of 1 pods ready")
+
+
 def test_claims(hollow, sh):
     hollow.persistentvolumeclaims.create(claim("fast", storageClassName="fast"))
     hollow.pods.create(mounting("user", {"a": "fast", "b": "absent"}))
@@ -126,6 +166,16 @@ def test_real_containers(api, sh):
     says(sh, "pod/unready", "readiness probe has not succeeded", "cold")
     says(sh, "pod/crashing", "exited with code 3", r"log: no \u001b[2Jdatabase")
     says(sh, "pod/hungry", "ran out of memory", "its memory limit is 16Mi")
+
+
+def test_a_sidecar_a_panic_and_an_edited_config_map(api, sh):
+    api.jobs.create(job("load", pod={"containers": [container("true"), container(name="proxy")]}))
+    api.configmaps.create(named("settings", data={"MODE": "good"}))
+    main = container("echo panic: $MODE; seq 9; exit 2", envFrom=[{"configMapRef": {"name": "settings"}}])
+    api.deployments.create(workload("web", {"containers": [main]}, replicas=1))
+    api.configmaps.patch("settings", {"data": {"MODE": "bad"}})
+    says(sh, "deploy/web", "log: panic: ", "log: 9", "kijabi undo configmap/settings", "good → bad")
+    says(sh, "job/load", "main has completed, but proxy still runs")
 
 
 def test_a_trace_from_the_request_to_the_end(api, sh):

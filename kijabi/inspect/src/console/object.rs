@@ -68,8 +68,13 @@ async fn verdict(
     object: Option<&Value>,
 ) -> anyhow::Result<Markup> {
     let answer = why::of(&page.session, target, object).await?;
+    let tone = match answer.verdict {
+        why::Verdict::Unhealthy => "bad",
+        why::Verdict::NotExamined => "done",
+        why::Verdict::Healthy => "good",
+    };
     Ok(html! {
-        div.verdict.good[answer.healthy].bad[!answer.healthy] {
+        div class={ "verdict " (tone) } {
             strong { (target) " " (answer.summary) }
             @for reason in answer.reasons.iter().chain(&answer.last_change) {
                 p { (reason.text) }

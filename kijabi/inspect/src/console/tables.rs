@@ -39,9 +39,11 @@ impl Workload<'_> {
         let is_job = self.kind.0 == "batch/v1";
         let worst =
             self.pods.first().filter(|pod| pod.health < own.0 && pod.state != "Terminating");
+        let is_unexamined = self.kind.2 == "CronJob" && own.0 == Health::Good;
+        let shown = if is_unexamined { (Health::Done, "Not examined") } else { own };
         worst
             .filter(|_| !is_job || own.0 == Health::Good)
-            .map_or(own, |it| (it.health, it.state.as_str()))
+            .map_or(shown, |it| (it.health, it.state.as_str()))
     }
 }
 
@@ -111,7 +113,7 @@ pub(super) fn workloads(page: &Page<'_>, rows: &[Workload<'_>]) -> Markup {
                 tr {
                     td {
                         a href=(page.place.object(&resource, item.namespace(), item.name())) { (item.name()) }
-                        " " span.faint { (row.kind.2) }
+                        " " span.faint { (row.kind.2) @if row.kind.2 == "CronJob" { ", " (item.state) } }
                     }
                     td { (item.namespace()) }
                     td { (badge(row.state().0, row.state().1)) }

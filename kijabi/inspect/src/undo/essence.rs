@@ -53,10 +53,12 @@ fn built_in_kind(object: &Value) -> String {
     if is_built_in { object.text("kind").to_owned() } else { String::new() }
 }
 
-/// Whether a change altered what users write.
-pub(crate) fn is_edit(change: &Change) -> bool {
+/// Whether a user, rather than a controller, altered what users write.
+pub(crate) fn is_users_edit(change: &Change) -> bool {
     match (&change.before, &change.after) {
-        (Some(before), Some(after)) => !change.is_status() && essence(before) != essence(after),
+        (Some(before), Some(after)) => {
+            !change.automatic && !change.is_status() && essence(before) != essence(after)
+        }
         _ => false,
     }
 }
@@ -118,6 +120,20 @@ pub(super) fn creation(earlier: &Value) -> Value {
     }
     for field in ["finalizers", "ownerReferences"] {
         remove_if_empty(&mut object, "/metadata", field);
+    }
+    object
+}
+
+/// `written` with the field managers of `earlier`. Those of the status stay.
+pub(super) fn with_managers(written: &Value, earlier: &Value) -> Value {
+    let of = |object: &Value, is_status: bool| {
+        let mut entries = object["metadata"].list("managedFields").to_vec();
+        entries.retain(|it| (it.text("subresource") == "status") == is_status);
+        entries
+    };
+    let (mut object, managers) = (written.clone(), of(earlier, false));
+    if !managers.is_empty() {
+        object["metadata"]["managedFields"] = [managers, of(written, true)].concat().into();
     }
     object
 }

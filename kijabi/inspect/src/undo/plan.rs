@@ -1,22 +1,26 @@
-//! Finds the earlier state and decides what `undo` would write. Writes nothing.
+//! Decides what `undo` would write. Writes nothing.
 
-use anyhow::{Context as _, bail, ensure};
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::essence::{self, begins_deletion, essence, is_edit};
-use crate::moment;
+use super::earlier::Earlier;
+use super::essence::{self, begins_deletion, essence};
+use super::volumes::{self, Rescue, Volumes};
 use crate::objects::{self, meta};
-use crate::past::{Change, Changes, Extent, Filter, Operation};
-use crate::resources::{Catalog, Target};
-use crate::session::{Session, code_of, core_path};
+use crate::past::{Changes, Extent, Filter, Operation};
+use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Resource, Target};
+use crate::session::{Session, code_of};
 
 /// What the history does not keep, and what is not worth bringing back.
 const LEFT_OUT: [&str; 4] =
     ["secrets", "leases.coordination.k8s.io", "events", "events.events.k8s.io"];
 /// What pods need or are restricted by comes before them.
-const FIRST: [&str; 9] = [
+const FIRST: [&str; 10] = [
+    DEFINITIONS,
     "namespaces",
     "serviceaccounts",
     "roles.rbac.authorization.k8s.io",
@@ -24,7 +28,7 @@ const FIRST: [&str; 9] = [
     "networkpolicies.networking.k8s.io",
     "configmaps",
     "limitranges",
-    "persistentvolumeclaims",
+    CLAIMS,
     "services",
 ];
 
@@ -39,8 +43,22 @@ pub(super) struct Write {
 pub(super) struct Plan {
     /// Which state is brought back.
     pub(super) summary: String,
+    /// These come first, and nothing else is written unless all succeed.
+    pub(super) rescues: Vec<Rescue>,
     pub(super) writes: Vec<Write>,
     pub(super) notes: Vec<String>,
+    /// Whether a note names a difference that the writes leave.
+    pub(super) is_partial: bool,
+    /// While the object is still being deleted: what to do once its volumes are safe.
+    pub(super) next: Option<String>,
+}
+
+impl Plan {
+    /// Notes something that may still differ afterwards.
+    pub(super) fn leave(&mut self, note: String) {
+        self.is_partial = true;
+        self.notes.push(note);
+    }
 }
 
 pub(super) async fn make(
@@ -52,74 +70,121 @@ pub(super) async fn make(
     let extent = Extent::of(session).await?;
     ensure!(!target.is("secrets"), "the history keeps no content of Secrets");
     let current = session.find(&target.path()).await?;
-    ensure!(
-        !current.as_ref().is_some_and(objects::is_terminating),
-        "{target} is still being deleted: wait until it is gone (`kijabi why {}`)",
-        target.arguments()
-    );
     let mut plan = Plan::default();
-    let (time, earlier, is_deletion) = if let Some(text) = to {
-        let time = extent.moment(text)?;
-        plan.summary = format!("{target} as it was at {}", moment::show(time));
-        let earlier = session.at(Some(time)).find(&target.path()).await?;
-        let absent = || format!("{} did not exist at {}", target.in_full(), moment::show(time));
-        (time, earlier.with_context(absent)?, true)
-    } else {
-        let change = last_change(session, target, &extent).await?;
-        let is_deletion = begins_deletion(&change);
-        let what = if is_deletion { "deletion" } else { "change" };
-        let (by, at) = (change.by(), moment::show(change.time));
-        plan.summary = format!("{target} as it was before the {what}{by} at {at}");
-        plan.notes.extend(change.gap());
-        let time = change.missing_since.unwrap_or_else(|| moment::shifted(change.time, -1));
-        (time, change.before.context("the history has no earlier state of it")?, is_deletion)
+    let to = to.map(|text| extent.moment(text)).transpose()?;
+    if let Some(current) = current.as_ref().filter(|it| objects::is_terminating(it)) {
+        plan.summary = format!("{target} as it was before its deletion, step 1 of 2");
+        let mut volumes = Volumes { session, catalog, plan: &mut plan };
+        let next = volumes.during_deletion(target, current).await?;
+        return Ok(Plan { next: Some(next), ..plan });
+    }
+    let earlier = match to {
+        Some(time) => Earlier::at(session, target, time, &mut plan).await?,
+        None => Earlier::before_last_change(session, target, &extent, &mut plan).await?,
     };
+    let (time, is_whole) = (earlier.time, earlier.edited.is_none());
     plan.notes.extend(extent.warnings(time));
-    if let Some(owner) = objects::controller(current.as_ref().unwrap_or(&earlier)) {
+    itself(session, catalog, target, current, &earlier, &mut plan).await?;
+    if is_whole && target.is("namespaces") {
+        contents(session, catalog, &target.name, time, &mut plan).await?;
+        lost_secrets(session, &target.name, time, &mut plan).await;
+    } else if is_whole && target.is(DEFINITIONS) {
+        custom_objects(session, &earlier, &mut plan).await?;
+    }
+    let mut volumes = Volumes { session, catalog, plan: &mut plan };
+    if target.is(CLAIMS) {
+        volumes.restore_claim(target.clone(), earlier.object, time).await?;
+    } else if is_whole || !target.namespace.is_empty() && earlier.object.has("spec") {
+        volumes.restore_claims_of(target, &earlier.object, time).await?;
+    }
+    plan.writes.sort_by_cached_key(|write| {
+        let id = write.target.resource.id();
+        let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
+        // Owners come first, but not those of claims, which would create empty ones.
+        let is_dependent = write.earlier["metadata"].has("ownerReferences")
+            && ![CLAIMS, DEFINITIONS, "namespaces"].contains(&id.as_str());
+        // A new quota refuses everything until its use has been counted.
+        (id == "resourcequotas", is_dependent, first)
+    });
+    Ok(plan)
+}
+
+/// Adds the write of the named object. A missing claim is left to [`Volumes`].
+async fn itself(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    current: Option<Value>,
+    earlier: &Earlier,
+    plan: &mut Plan,
+) -> anyhow::Result<()> {
+    if current.is_none() && target.is(CLAIMS) {
+        return Ok(());
+    }
+    if let Some(owner) = objects::controller(current.as_ref().unwrap_or(&earlier.object)) {
         let owner = objects::referred(owner);
         ensure!(current.is_some(), "{target} belonged to {owner}, which makes its own: undo that");
         plan.notes.push(format!("{owner} controls it, and may change it again"));
     }
     // The history has it in the version in which it was stored.
-    let versioned = catalog.in_version(target, earlier.text("apiVersion"))?;
+    let versioned = catalog.in_version(target, earlier.object.text("apiVersion"))?;
     let current = match current {
         Some(_) if versioned.path() != target.path() => session.find(&versioned.path()).await?,
         current => current,
     };
-    if current.as_ref().is_none_or(|it| essence(&essence::update(it, &earlier)) != essence(it)) {
-        plan.writes.push(Write { target: versioned, current, earlier });
-    }
-    if target.is("namespaces") && is_deletion {
-        contents(session, catalog, &target.name, time, &mut plan).await?;
-        lost_secrets(session, &target.name, time, &mut plan).await;
-    }
-    for write in plan.writes.iter_mut().filter(|write| write.current.is_none()) {
-        plan.notes.extend(keep_volume(session, write).await);
-    }
-    Ok(plan)
-}
-
-async fn last_change(
-    session: &Session,
-    target: &Target,
-    extent: &Extent,
-) -> anyhow::Result<Change> {
-    let is_it = |change: &Change| {
-        let was_alive = !change.before.as_ref().is_some_and(objects::is_terminating);
-        change.operation == Operation::Erased
-            || begins_deletion(change)
-            || (was_alive && is_edit(change))
-    };
-    match Changes::new(session, Filter::of(target)).find(is_it).await? {
-        Some(change) if change.operation == Operation::Erased => {
-            bail!("the past of {target} was erased at {}", moment::show(change.time))
+    let mut wanted = earlier.object.clone();
+    if let Some(current) = &current {
+        wanted = earlier.applied_to(session, target, current, plan).await?;
+        if let Some(note) = volumes::spare_data(target, current, &mut wanted) {
+            plan.leave(note);
         }
-        Some(change) => Ok(change),
-        None => bail!("found no earlier state of {}; {}", target.in_full(), extent.text()),
     }
+    if current.as_ref().is_none_or(|it| essence(&essence::update(it, &wanted)) != essence(it)) {
+        plan.writes.push(Write { target: versioned, current, earlier: wanted });
+    }
+    Ok(())
 }
 
-/// Adds the objects that a namespace had at `time` and lacks now.
+/// Adds the objects that a definition had and lacks now. Without it they cannot be listed as they were.
+async fn custom_objects(
+    session: &Session,
+    definition: &Earlier,
+    plan: &mut Plan,
+) -> anyhow::Result<()> {
+    let mut resource = Resource::defined_by(&definition.object);
+    let filter =
+        Filter { resource: resource.id(), since: Some(definition.time), ..Filter::default() };
+    let (mut changes, mut then) = (Changes::new(session, filter), BTreeMap::new());
+    while let Some(change) = changes.next().await? {
+        let place = (change.namespace.clone(), change.name.clone());
+        if change.time > definition.time && (begins_deletion(&change) || then.contains_key(&place))
+        {
+            then.insert(place, change.before);
+        }
+    }
+    if changes.has_more() {
+        plan.notes.push(
+            "there are too many changes to find all its objects: use `undo namespace/NAME --to`"
+                .into(),
+        );
+    }
+    let mut generated = 0;
+    for ((namespace, name), earlier) in then {
+        let Some(earlier) = earlier else { continue };
+        earlier.text("apiVersion").clone_into(&mut resource.api_version);
+        let target = resource.target(&namespace, &name);
+        if essence::is_generated(&earlier) {
+            generated += 1;
+        } else if session.find(&target.path()).await?.is_none() {
+            plan.writes.push(Write { target, current: None, earlier });
+        }
+    }
+    plan.notes
+        .extend((generated > 0).then(|| format!("left to their controllers: {generated} objects")));
+    Ok(())
+}
+
+/// Adds the objects that a namespace had at `time` and lacks now, except for claims.
 async fn contents(
     session: &Session,
     catalog: &Catalog,
@@ -131,7 +196,7 @@ async fn contents(
     let (mut generated, mut existing, mut ended, mut unread) = (0, 0, Vec::new(), Vec::new());
     let mut selecting = Vec::new();
     for resource in catalog.in_namespaces() {
-        if LEFT_OUT.contains(&resource.id().as_str()) {
+        if resource.id() == CLAIMS || LEFT_OUT.contains(&resource.id().as_str()) {
             continue;
         }
         let all = resource.target(namespace, "");
@@ -161,12 +226,6 @@ async fn contents(
         }
     }
     plan.writes.retain(|it| !(it.target.is("endpoints") && selecting.contains(&it.target.name)));
-    plan.writes.sort_by_cached_key(|write| {
-        let id = write.target.resource.id();
-        let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
-        // A new quota refuses everything until its use has been counted.
-        (id == "resourcequotas", write.earlier["metadata"].has("ownerReferences"), first)
-    });
     let notes = [
         (generated, format!("left to their controllers: {generated} objects, such as pods")),
         (existing, format!("left as they are: {existing} objects that exist now")),
@@ -181,8 +240,7 @@ async fn contents(
 async fn lost_secrets(session: &Session, namespace: &str, time: Timestamp, plan: &mut Plan) {
     let (namespace, resource) = (namespace.to_owned(), "secrets".to_owned());
     let filter = Filter { namespace, resource, since: Some(time), ..Filter::default() };
-    let (mut changes, mut last) =
-        (Changes::new(session, filter), std::collections::BTreeMap::new());
+    let (mut changes, mut last) = (Changes::new(session, filter), BTreeMap::new());
     while let Ok(Some(change)) = changes.next().await {
         last.entry(change.name).or_insert(change.operation);
     }
@@ -191,22 +249,4 @@ async fn lost_secrets(session: &Session, namespace: &str, time: Timestamp, plan:
         let names: Vec<String> = last.into_keys().collect();
         plan.notes.push(format!("Secrets that you must create again: {}", names.join(", ")));
     }
-}
-
-/// A claim asks for its old volume if that is retained. Otherwise it forgets the volume's name.
-async fn keep_volume(session: &Session, write: &mut Write) -> Option<String> {
-    let name = write.earlier["spec"].text("volumeName").to_owned();
-    if !write.target.is("persistentvolumeclaims") || name.is_empty() {
-        return None;
-    }
-    let volume = session.get(&core_path("", "persistentvolumes", &name)).await.unwrap_or_default();
-    if volume["spec"].text("persistentVolumeReclaimPolicy") == "Retain" {
-        return Some(format!(
-            "{} asks for its retained volume, and gets it after: kubectl patch pv {name} \
-             -p '{{\"spec\":{{\"claimRef\":{{\"uid\":null}}}}}}'",
-            write.target
-        ));
-    }
-    crate::outline::remove(&mut write.earlier, "/spec", &["volumeName"]);
-    Some(format!("{} gets a new, empty volume", write.target))
 }

@@ -1,9 +1,11 @@
 //! `kijabi why`: what an object is waiting for. It needs only the Kubernetes API; where there is a
 //! history, it adds the last change. Whatever the user may not read is left out of the answer.
 
+mod change;
 mod claim;
 mod nodes;
 mod pod;
+mod policy;
 mod service;
 mod workload;
 
@@ -14,12 +16,12 @@ use serde_json::Value;
 
 use crate::cli::Subject;
 use crate::objects::{self, condition};
-use crate::past::{Change, Changes, Filter, Operation};
+use crate::past::{Changes, Filter};
 use crate::resources::{self, Target};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::undo::essence::{begins_deletion, essence, is_edit};
-use crate::{diff, limits, moment};
+use crate::undo::essence::begins_deletion;
+use crate::{limits, moment};
 
 #[derive(Serialize)]
 pub(crate) struct Reason {
@@ -44,24 +46,68 @@ impl Reason {
     }
 }
 
+/// Worst first. In JSON it is `healthy`: false, null or true.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(into = "Option<bool>")]
+pub(crate) enum Verdict {
+    Unhealthy,
+    /// Nothing wrong was found, but there is no rule or no right to tell that it works.
+    NotExamined,
+    Healthy,
+}
+
+impl From<Verdict> for Option<bool> {
+    fn from(verdict: Verdict) -> Self {
+        (verdict != Verdict::NotExamined).then_some(verdict == Verdict::Healthy)
+    }
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Answer {
-    pub(crate) healthy: bool,
+    #[serde(rename = "healthy")]
+    pub(crate) verdict: Verdict,
     /// Continues the object's name to a sentence.
     pub(crate) summary: String,
     pub(crate) reasons: Vec<Reason>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) last_change: Option<Reason>,
+    /// Whether undoing the last change might help.
+    #[serde(skip)]
+    suspects_change: bool,
 }
 
 impl Answer {
     fn fine(summary: impl Into<String>) -> Self {
-        Self { healthy: true, summary: summary.into(), reasons: Vec::new(), last_change: None }
+        Self {
+            verdict: Verdict::Healthy,
+            summary: summary.into(),
+            reasons: Vec::new(),
+            last_change: None,
+            suspects_change: true,
+        }
     }
 
     fn waiting(summary: impl Into<String>, reasons: Vec<Reason>) -> Self {
-        Self { healthy: false, reasons, ..Self::fine(summary) }
+        Self { verdict: Verdict::Unhealthy, reasons, ..Self::fine(summary) }
+    }
+
+    fn unknown(why: &str, reasons: Vec<Reason>) -> Self {
+        Self {
+            verdict: Verdict::NotExamined,
+            reasons,
+            ..Self::fine(format!("was not examined: {why}"))
+        }
+    }
+
+    /// Names something on which the object's health depends, and which is not known.
+    fn not_examined(&mut self, what: &str) {
+        self.verdict = self.verdict.min(Verdict::NotExamined);
+        self.reasons.push(Reason::new(format!("not examined: {what}")));
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.verdict == Verdict::Healthy
     }
 }
 
@@ -77,7 +123,12 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     }
     let mut screen = Screen::new(&args.display);
     screen.put(Tone::Bold, format!("{target} "));
-    screen.line(if answer.healthy { Tone::Green } else { Tone::Red }, &answer.summary);
+    let tone = match answer.verdict {
+        Verdict::Unhealthy => Tone::Red,
+        Verdict::NotExamined => Tone::Yellow,
+        Verdict::Healthy => Tone::Green,
+    };
+    screen.line(tone, &answer.summary);
     for reason in answer.reasons.iter().chain(&answer.last_change) {
         screen.line(Tone::Plain, format!("- {}", reason.text));
         for detail in reason.first_details() {
@@ -101,10 +152,21 @@ pub(crate) async fn of(
         "services" => service::explain(session, target, object).await,
         "deployments.apps" | "replicasets.apps" | "statefulsets.apps" | "daemonsets.apps"
         | "jobs.batch" => workload::explain(session, target, object).await,
+        "nodes" if condition(&object["status"], "Ready", "True").is_some() => ready_node(object),
         _ => any(session, object).await,
     };
-    if !answer.healthy {
-        answer.last_change = last_change(session, target).await;
+    if objects::is_terminating(object) {
+        if !target.is("pods") && !target.is("secrets") {
+            let text = "if this is a mistake, save the volumes that may go with it before you delete \
+                pods or remove finalizers";
+            let how =
+                format!("set them to Retain; with a history: kijabi undo {}", target.arguments());
+            answer.reasons.push(Reason::with(text, [how]));
+        }
+    } else if answer.verdict == Verdict::Unhealthy && answer.suspects_change {
+        let (others, own) = change::last(session, target, object).await;
+        answer.reasons.extend(others);
+        answer.last_change = own;
     }
     Ok(answer)
 }
@@ -122,17 +184,6 @@ async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Answer> {
         None => "the history does not have its content".to_owned(),
     };
     Ok(Answer::waiting(summary, vec![Reason::new(hint)]))
-}
-
-async fn last_change(session: &Session, target: &Target) -> Option<Reason> {
-    let mut changes = Changes::new(session, Filter::of(target));
-    changes.budget = limits::CHANGES_PAGE;
-    let is_it = |change: &Change| change.operation != Operation::Updated || is_edit(change);
-    let change = changes.find(is_it).await.ok()??;
-    let fields = diff::fields(&essence(change.before.as_ref()?), &essence(change.after.as_ref()?));
-    let (by, at) = (change.by(), moment::show(change.time));
-    let text = format!("last changed{by} at {at}; to go back: kijabi undo {}", target.arguments());
-    Some(Reason::with(text, change.gap().into_iter().chain(fields)))
 }
 
 fn terminating(object: &Value) -> Answer {
@@ -155,26 +206,39 @@ async fn warnings(session: &Session, object: &Value) -> Vec<Reason> {
     events.iter().rev().map(|event| Reason::new(objects::reason(event))).collect()
 }
 
-/// A kind without rules of its own: its conditions and warnings.
-async fn any(session: &Session, object: &Value) -> Answer {
-    let (status, kinds) = (&object["status"], ["Ready", "Available", "Established"]);
-    if let Some(kind) = kinds.iter().find(|kind| condition(status, kind, "True").is_some()) {
-        return Answer::fine(format!("is {}", kind.to_lowercase()));
+fn ready_node(node: &Value) -> Answer {
+    let kinds = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
+    let troubles = kinds.iter().filter_map(|kind| condition(&node["status"], kind, "True"));
+    let mut reasons: Vec<_> = troubles.map(reported).collect();
+    if node["spec"].flag("unschedulable") {
+        reasons.push(Reason::new("it is cordoned"));
     }
-    let unmet = status.list("conditions").iter().filter(|it| kinds.contains(&it.text("type")));
-    let text = |it: &Value| {
-        Reason::new(format!(
-            "{} is {}: {}",
-            it.text("type"),
-            it.text("status"),
-            objects::reason(it)
-        ))
-    };
-    let mut reasons: Vec<_> = unmet.map(text).collect();
-    let summary = if reasons.is_empty() { "has warnings" } else { "is not ready" };
-    reasons.extend(warnings(session, object).await);
     if reasons.is_empty() {
-        return Answer::fine("exists, and has neither a condition of readiness nor warnings");
+        Answer::fine("is ready")
+    } else {
+        Answer::waiting("is ready, but keeps new pods away", reasons)
     }
-    Answer::waiting(summary, reasons)
+}
+
+fn reported(condition: &Value) -> Reason {
+    let (kind, status) = (condition.text("type"), condition.text("status"));
+    Reason::new(
+        format!("{kind} is {status}: {}", objects::reason(condition)).trim_end_matches(": "),
+    )
+}
+
+/// A kind without rules of its own is never called healthy. Warnings may be old, so they decide nothing.
+async fn any(session: &Session, object: &Value) -> Answer {
+    let kinds = ["Ready", "Available", "Established", "AbleToScale", "ScalingActive"];
+    let conditions = object["status"].list("conditions");
+    let is_unmet = |it: &&Value| kinds.contains(&it.text("type")) && it.text("status") != "True";
+    let unmet: Vec<_> = conditions.iter().filter(is_unmet).map(reported).collect();
+    let mut answer = if unmet.is_empty() {
+        let all = conditions.iter().take(limits::DETAILS).map(reported);
+        Answer::unknown("there is no rule for its kind", all.collect())
+    } else {
+        Answer::waiting("is not ready", unmet)
+    };
+    answer.reasons.extend(warnings(session, object).await);
+    answer
 }

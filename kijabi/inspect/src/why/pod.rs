@@ -11,6 +11,10 @@ use crate::objects::{self, Health, condition, ending, meta};
 use crate::session::{Session, core_path};
 
 const LOG_LINES: usize = 3;
+/// How far back a log is searched for the line above a stack trace, and how such lines begin.
+const LOG_LINES_SEARCHED: usize = 100;
+const CRASH_MARKS: [&str; 5] =
+    ["panic:", "fatal error:", "Exception in thread", "Caused by:", "Error:"];
 const LOG_LINE_CHARS: usize = 200;
 
 pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
@@ -54,12 +58,17 @@ pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
     let gates = pod["spec"].list("readinessGates").iter().map(|gate| gate.text("conditionType"));
     let closed = gates.filter(|gate| condition(status, gate, "True").is_none());
     reasons.extend(closed.map(|gate| Reason::new(format!("readiness gate {gate} is not True"))));
+    reasons.extend(left_running(pod));
     if reasons.is_empty() {
         reasons = warnings(session, pod).await;
     }
     if reasons.is_empty() {
         let last = events.last().map(|event| format!("last event: {}", objects::reason(event)));
-        reasons.push(Reason::with(format!("node {node} has not started it yet"), last));
+        let text = match status.text("phase") {
+            "Pending" => format!("node {node} has not started it yet"),
+            _ => "no rule found the cause".to_owned(),
+        };
+        reasons.push(Reason::with(text, last));
     }
     let verdict = if status.text("phase") == "Failed" { "has failed" } else { "is not ready" };
     Answer::waiting(format!("{verdict}: {state}"), reasons)
@@ -127,7 +136,7 @@ async fn node_trouble(session: &Session, name: &str) -> Option<Reason> {
 }
 
 /// The Secrets and ConfigMaps that a pod cannot start without, and what for.
-fn needs(pod: &Value) -> BTreeSet<(&'static str, String, String)> {
+pub(super) fn needs(pod: &Value) -> BTreeSet<(&'static str, String, String)> {
     let mut needs = BTreeSet::new();
     let mut add = |holder: &Value, [secret, map]: [&str; 2], user: String| {
         for (kind, source) in [("Secret", &holder[secret]), ("ConfigMap", &holder[map])] {
@@ -186,14 +195,37 @@ async fn claims(session: &Session, pod: &Value) -> Vec<Reason> {
             Ok(None) => reasons.push(Reason::new(format!("claim {name} does not exist"))),
             Ok(Some(found)) => {
                 let answer = claim::explain(session, &found).await;
-                let details = answer.reasons.into_iter().map(|reason| reason.text);
+                let details = answer.reasons.iter().map(|reason| reason.text.clone());
                 let text = format!("claim {name} {}", answer.summary);
-                reasons.extend((!answer.healthy).then(|| Reason::with(text, details)));
+                reasons.extend((!answer.is_healthy()).then(|| Reason::with(text, details)));
             }
             Err(_) => {}
         }
     }
     reasons
+}
+
+/// The containers that keep a pod from completing after others have.
+fn left_running(pod: &Value) -> Option<Reason> {
+    let names = |holds: fn(&Value) -> bool| {
+        let statuses = pod["status"].list("containerStatuses").iter();
+        let names: Vec<_> =
+            statuses.filter(|it| holds(&it["state"])).map(|it| it.text("name")).collect();
+        (!names.is_empty()).then(|| objects::some_of(&names))
+    };
+    let (done, running) =
+        (names(|it| it["terminated"]["exitCode"] == 0)?, names(|it| it.has("running"))?);
+    let text = format!("container {done} has completed, but {running} still runs");
+    let hint = "a sidecar ends with the pod if it is an init container with restartPolicy: Always";
+    (pod["spec"].text("restartPolicy") != "Always").then(|| Reason::with(text, [hint.to_owned()]))
+}
+
+/// The last lines of a log, after the message of a crash further up.
+fn telling_lines(log: &str) -> Vec<&str> {
+    let lines: Vec<&str> = log.lines().collect();
+    let (above, last) = lines.split_at(lines.len().saturating_sub(LOG_LINES));
+    let crash = above.iter().rfind(|line| CRASH_MARKS.iter().any(|mark| line.starts_with(mark)));
+    crash.into_iter().chain(last).copied().collect()
 }
 
 fn restarts(status: &Value) -> Option<Reason> {
@@ -238,8 +270,10 @@ async fn of_container(
             details.push(format!("its memory limit is {limit}"));
         }
         details.extend(event("Killing", "will be restarted").and(event("Unhealthy", "")));
-        let log = session.log(pod, name, false, LOG_LINES).await.unwrap_or_default();
-        details.extend(log.lines().map(|line| format!("log: {line:.LOG_LINE_CHARS$}")));
+        let log = session.log(pod, name, false, LOG_LINES_SEARCHED).await.unwrap_or_default();
+        details.extend(
+            telling_lines(&log).into_iter().map(|line| format!("log: {line:.LOG_LINE_CHARS$}")),
+        );
         let count = status.int("restartCount");
         let text = format!("container {name} {} (restart count {count})", ending(ended));
         return Some(Reason::with(text, details));

@@ -7,7 +7,7 @@ use kijabi_model::selector::LabelSelector;
 use kijabi_model::well_known::SERVICE_LABEL;
 use serde_json::Value;
 
-use super::{Answer, Reason, pod, warnings};
+use super::{Answer, Reason, Verdict, pod, policy, warnings};
 use crate::objects::{self, Health, meta};
 use crate::resources::Target;
 use crate::session::{Session, api_path, core_path};
@@ -15,19 +15,19 @@ use crate::session::{Session, api_path, core_path};
 pub(super) async fn explain(session: &Session, target: &Target, service: &Value) -> Answer {
     let spec = &service["spec"];
     if spec.text("type") == "ExternalName" {
-        return Answer::fine(format!("is an alias of {}", spec.text("externalName")));
+        let mut answer = Answer::fine(format!("is an alias of {}", spec.text("externalName")));
+        answer.not_examined("whether that name resolves");
+        return answer;
     }
     let found = if spec.size("selector") == 0 {
         manual(session, target).await
     } else {
         selected(session, target, service).await
     };
-    let mut answer = found.unwrap_or_else(|error| {
-        Answer::waiting("cannot be examined", vec![Reason::new(error.to_string())])
-    });
+    let mut answer = found.unwrap_or_else(|error| Answer::unknown(&error.to_string(), Vec::new()));
     let addresses = service["status"]["loadBalancer"].list("ingress");
     if spec.text("type") == "LoadBalancer" && addresses.is_empty() {
-        answer.healthy = false;
+        answer.verdict = Verdict::Unhealthy;
         answer.summary.push_str("; it has no external address");
         let unmet = service["status"].list("conditions").iter();
         let unmet = unmet.filter(|it| it.text("status") != "True").map(objects::reason);
@@ -69,7 +69,9 @@ async fn selected(session: &Session, target: &Target, service: &Value) -> anyhow
     };
     let ready = pods.iter().filter(serves).count();
     let mut answer = Answer::fine(format!("has {ready} of {} pods ready", pods.len()));
-    answer.healthy = ready > 0;
+    if ready == 0 {
+        answer.verdict = Verdict::Unhealthy;
+    }
     answer.reasons = pod::of_many(session, &pods).await;
     let ports = pods.iter().flat_map(objects::containers).flat_map(|it| it.list("ports"));
     let declared: Vec<&Value> = ports.collect();
@@ -82,12 +84,14 @@ async fn selected(session: &Session, target: &Target, service: &Value) -> anyhow
         let text =
             format!("port {} goes to target port {wanted}, which no pod declares", port["port"]);
         if wanted.is_string() {
-            answer.healthy = false;
+            answer.verdict = Verdict::Unhealthy;
             answer.reasons.push(Reason::new(format!("{text}, so it has no endpoints")));
         } else if let Some(other) = declared.first() {
             answer.reasons.push(Reason::new(format!("{text}; is {} meant?", other[field])));
+            answer.not_examined(&format!("whether the pods listen on port {wanted}"));
         }
     }
+    policy::examine(session, service, &pods, &mut answer).await;
     Ok(answer)
 }
 

@@ -4,7 +4,7 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::{Answer, Reason, pod};
-use crate::objects::{self, condition, meta};
+use crate::objects::{self, Health, condition, meta};
 use crate::resources::Target;
 use crate::session::{Session, core_path};
 
@@ -12,7 +12,7 @@ pub(super) async fn explain(session: &Session, target: &Target, object: &Value) 
     let (spec, status) = (&object["spec"], &object["status"]);
     let (mut answer, wanted) =
         if target.is("jobs.batch") { job(object) } else { replicas(target, object) };
-    if answer.healthy {
+    if answer.is_healthy() {
         return answer;
     }
     let reasons = &mut answer.reasons;
@@ -44,6 +44,10 @@ pub(super) async fn explain(session: &Session, target: &Target, object: &Value) 
         reasons.push(Reason::with(format!("{text}: {message}"), quotas));
     }
     reasons.extend(pod::of_many(session, &pods).await);
+    if let Some(blocker) = outdated_pod(target, object, &pods) {
+        reasons.push(blocker);
+        answer.suspects_change = false;
+    }
     let stalled = condition(status, "Progressing", "False");
     reasons.extend(stalled.map(|it| Reason::new(objects::reason(it))));
     if reasons.is_empty() {
@@ -54,6 +58,25 @@ pub(super) async fn explain(session: &Session, target: &Target, object: &Value) 
         }));
     }
     answer
+}
+
+/// A StatefulSet waits for a broken pod even after the template that broke it was replaced.
+fn outdated_pod(target: &Target, set: &Value, pods: &[Value]) -> Option<Reason> {
+    let spec = &set["spec"];
+    let is_ordered = spec.text("podManagementPolicy") == "OrderedReady"
+        && spec["updateStrategy"]["rollingUpdate"].int("partition") == 0;
+    if !is_ordered || is_behind(set) {
+        return None;
+    }
+    let pod = pods.iter().find(|pod| {
+        pod["metadata"]["labels"]["controller-revision-hash"] != set["status"]["updateRevision"]
+            && matches!(objects::state_of(pod), (_, Health::Bad) | ("NotReady", _))
+    })?;
+    let (name, namespace) = (meta(pod, "name"), &target.namespace);
+    Some(Reason::new(format!(
+        "pod/{name} has an earlier template, and is not replaced until it is ready: \
+         kubectl delete pod/{name} -n {namespace}"
+    )))
 }
 
 fn is_behind(object: &Value) -> bool {
