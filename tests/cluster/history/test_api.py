@@ -13,6 +13,7 @@ import pytest
 from harness import ApiError, Kubectl, crds, eventually
 from harness.lab import run
 from harness.servers import Servers, stop
+from harness.workloads import workload
 
 TOKENS = "alice,alice,1\nbob,bob,2\n"
 
@@ -106,6 +107,23 @@ def test_each_change_has_its_author_and_both_states(api):
     later = changes(api, namespace=api.namespace, since=found[1]["time"], until=found[1]["time"])
     assert found[1]["resourceVersion"] in [it["resourceVersion"] for it in later]
     assert {it["time"] for it in later} == {found[1]["time"]}
+
+
+def test_scaling_is_automatic_unless_a_person_or_a_pipeline_asked(api):
+    api.deployments.create(workload("web", replicas=0))
+    writers = [
+        ("system:serviceaccount:keda:keda-operator", "keda/v2", True),
+        ("system:serviceaccount:kube-system:deployer", "kubectl/v1.36", False),
+        ("alice", "k9s/v0.50", False),
+        ("alice", "kube-controller-manager/v1.36", True),
+        ("alice", "", True),
+    ]
+    for replicas, (user, client, _) in enumerate(writers, 1):
+        headers = {"Impersonate-User": user, "Impersonate-Group": "system:masters", "User-Agent": client}
+        scale = api.deployments.get("web/scale") | {"spec": {"replicas": replicas}}
+        api.request("PUT", api.deployments.path("web/scale"), json=scale, headers=headers)
+    found = changes(api, namespace=api.namespace, resource="deployments.apps")[1:]
+    assert [(it["user"], it["client"], it.get("automatic", False)) for it in found] == writers
 
 
 def test_stock_clients_read_the_past_and_cannot_write_it(api):

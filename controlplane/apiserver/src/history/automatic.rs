@@ -16,6 +16,13 @@ const CONTROLLERS: [&str; 8] = [
 ];
 
 pub(super) fn is_automatic(author: &Author) -> bool {
+    // A controller manager may run with a person's kubeconfig, as in a test cluster. Kubernetes' names
+    // itself; ours sends no user agent, unlike the tools with which people scale.
+    if author.client.starts_with("kube-controller-manager/")
+        || author.client.is_empty() && author.subresource == "scale"
+    {
+        return true;
+    }
     let Some(name) = author.user.strip_prefix("system:") else { return false };
     let Some(account) = name.strip_prefix("serviceaccount:") else {
         return COMPONENTS.iter().any(|start| name.starts_with(start));
