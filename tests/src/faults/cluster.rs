@@ -3,7 +3,7 @@
 //! Owns: starting, killing, pausing, replacing. Must not know: why.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,8 @@ use kijabi_common::clock;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
+use super::host::{self, Host, names};
+use super::oracle::Conditions;
 use super::proxy::{self, Links};
 use crate::etcd::{Client, free_port};
 use crate::process::{self, kijabi};
@@ -37,7 +39,12 @@ struct Slot {
     /// What the others dial.
     advertised: String,
     process: Option<process::Program>,
+    /// What its next start runs.
+    binary: PathBuf,
+    host: Option<Host>,
     paused: bool,
+    /// Whether its end is no crash.
+    may_exit: bool,
     /// How often it was started.
     lives: u64,
     /// Which data folder it uses: a member that was replaced gets another.
@@ -49,9 +56,10 @@ struct Slot {
 #[derive(Debug)]
 pub struct Cluster {
     program: Program,
-    folder: TempDir,
     flags: Vec<String>,
     slots: Vec<Slot>,
+    /// Dropped after the members that write to it.
+    folder: TempDir,
     links: Arc<Links>,
     /// Members that ended although nobody had ended them.
     crashes: Vec<String>,
@@ -75,30 +83,65 @@ impl Slot {
     }
 }
 
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.links.close();
+    }
+}
+
 impl Cluster {
     /// Starts `members` members and waits until all serve.
     pub async fn start(program: Program, members: usize, flags: &[&str]) -> Self {
+        let binary = match program {
+            Program::Kijabi => kijabi(),
+            Program::Etcd => "etcd".into(),
+        };
+        let flags = flags.iter().map(ToString::to_string).collect();
+        Self::start_with(program, &binary, members, flags, false).await
+    }
+
+    /// The same with any binary. If `hosted`, each member has a name and a [`Host`].
+    pub(super) async fn start_with(
+        program: Program,
+        binary: &Path,
+        members: usize,
+        flags: Vec<String>,
+        hosted: bool,
+    ) -> Self {
+        let folder = tempfile::tempdir().expect("make a folder");
         let links = Links::new(members);
+        // With one port for all, a wrong address leads to another member.
+        let common_port = hosted.then(free_port);
+        if hosted {
+            host::compile(folder.path());
+        }
         let mut slots = Vec::new();
         for at in 0..members {
-            let (peer_port, proxy) = (free_port(), free_port());
-            let listening = proxy::listen(at, proxy, peer_port, Arc::clone(&links)).await;
-            listening.expect("a proxy");
+            let (peer_port, proxy) = (free_port(), common_port.unwrap_or_else(free_port));
+            proxy::listen(at, (proxy, peer_port), hosted, &links);
+            let (name, host) = if hosted {
+                let server = names::serve(at, peer_port, &links).await;
+                let server = server.expect("a name server, which needs root");
+                (names::name(at), Some(Host::new(folder.path(), at, server)))
+            } else {
+                ("127.0.0.1".to_owned(), None)
+            };
             slots.push(Slot {
                 name: format!("m{at}"),
                 client_port: free_port(),
                 peer_port,
-                advertised: format!("http://127.0.0.1:{proxy}"),
+                advertised: format!("http://{name}:{proxy}"),
                 process: None,
+                binary: binary.to_owned(),
+                host,
                 paused: false,
+                may_exit: false,
                 lives: 0,
                 generation: 0,
                 existing: false,
             });
         }
-        let folder = tempfile::tempdir().expect("make a folder");
-        let flags = flags.iter().map(ToString::to_string).collect();
-        let mut cluster = Self { program, folder, flags, slots, links, crashes: Vec::new() };
+        let mut cluster = Self { program, flags, slots, folder, links, crashes: Vec::new() };
         for member in 0..members {
             cluster.launch(member);
         }
@@ -144,28 +187,73 @@ impl Cluster {
         }
     }
 
-    pub(super) fn links(&self) -> &Links {
-        &self.links
+    /// Sets links, names, disks and clocks, and whose end is no crash.
+    pub(super) fn impose(&mut self, conditions: &Conditions) {
+        self.reap();
+        self.links.impose(conditions);
+        for (slot, member) in self.slots.iter_mut().zip(&conditions.members) {
+            slot.may_exit = member.may_exit;
+            if let Some(host) = &slot.host {
+                host.set(member);
+            }
+        }
+    }
+
+    pub(super) fn host(&self, member: usize) -> &Host {
+        self.slots[member].host.as_ref().expect("a cluster with hosts")
+    }
+
+    /// A member's data directory.
+    pub(super) fn data(&self, member: usize) -> PathBuf {
+        self.folder.path().join(self.slots[member].data())
+    }
+
+    /// The member's next start is of the program under test.
+    pub(super) fn upgrade(&mut self, member: usize) {
+        self.slots[member].binary = kijabi();
+    }
+
+    pub(super) fn runs(&mut self, member: usize) -> bool {
+        self.slots[member].process.as_mut().is_some_and(process::Program::runs)
+    }
+
+    /// Whether a member has opened its peer port.
+    pub(super) fn listens(&self, member: usize) -> bool {
+        std::net::TcpStream::connect(("127.0.0.1", self.slots[member].peer_port)).is_ok()
+    }
+
+    /// Notes the members that have ended by themselves, and closes their ports.
+    pub(super) fn reap(&mut self) {
+        for member in 0..self.size() {
+            if self.slots[member].process.is_some() && !self.runs(member) {
+                self.kill(member);
+            }
+        }
+    }
+
+    /// Asks a member to end.
+    pub(super) fn terminate(&mut self, member: usize) {
+        self.reap();
+        self.slots[member].may_exit = true;
+        self.signal(member, "TERM");
     }
 
     /// Starts a member that does not run.
     pub fn launch(&mut self, member: usize) {
         let everyone: Vec<String> =
             self.slots.iter().map(|slot| format!("{}={}", slot.name, slot.advertised)).collect();
-        let slot = &mut self.slots[member];
-        if slot.process.as_mut().is_some_and(process::Program::runs) {
+        if self.runs(member) {
             return;
         }
         self.note_crash(member);
         let slot = &mut self.slots[member];
-        let mut command = match self.program {
-            Program::Kijabi => {
-                let mut command = Command::new(kijabi());
-                command.arg("store");
-                command
-            }
-            Program::Etcd => Command::new("etcd"),
+        let mut command = match &slot.host {
+            Some(host) => host.command(&slot.binary),
+            None => Command::new(&slot.binary),
         };
+        if self.program == Program::Kijabi {
+            command.arg("store");
+        }
         let data = self.folder.path().join(slot.data());
         command.args(slot.flags(&data)).args(&self.flags);
         command
@@ -248,7 +336,8 @@ impl Cluster {
     }
 
     fn note_crash(&mut self, member: usize) {
-        if self.slots[member].process.as_mut().is_some_and(|process| !process.runs()) {
+        let slot = &mut self.slots[member];
+        if !slot.may_exit && slot.process.as_mut().is_some_and(|process| !process.runs()) {
             let text = format!("member {member} has ended: {}", self.output(member));
             self.crashes.push(text);
         }

@@ -1,336 +1,251 @@
-//! Faults drawn from a seed, and what undoes them.
-//!
-//! Owns: the schedule. Must not know: what clients do meanwhile. A newcomer's trap: the schedule is
-//! drawn before the run begins, so that a seed always gives the same one; who leads is looked up
-//! when a fault begins.
+//! Carries a schedule out on real processes.
 
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kijabi_common::clock;
-use kijabi_proto::etcdserverpb as pb;
-use rand::Rng as _;
-use rand::rngs::StdRng;
 
-use super::generator;
-use super::record::ask;
+use super::cluster::Program;
+use super::host::damage::damage;
+use super::oracle::{Conditions, Hold, Life, Sign};
+use super::probe::is_healthy;
+use super::schedule::{Disk, Step};
 use super::traffic::Shared;
-use crate::etcd::Client;
-use crate::linear::Request;
+use super::{holder, operator};
+use crate::linear::Violation;
 
-/// Waits between faults, in milliseconds.
-const CALM_MS: (u64, u64) = (200, 1500);
-/// How long a fault lasts, in milliseconds.
-const FAULT_MS: (u64, u64) = (300, 3000);
-/// How often a flapping link changes, in milliseconds.
-const FLAP_MS: u64 = 150;
-/// How far behind the last revision compactions stay at most.
-const COMPACT_BEHIND_MAX: i64 = 300;
-const CALL_LIMIT: Duration = Duration::from_millis(2500);
-/// How long a member that was removed may take to come back.
-const REPLACE_LIMIT: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_millis(100);
+/// How long a cluster without faults may take for anything.
+pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// After this long a member that was asked to stop is killed, as a service manager would.
+const STOP_LIMIT: Duration = Duration::from_secs(10);
+const REMOVAL_LIMIT: Duration = Duration::from_secs(5);
 
-/// Whom a fault hits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whom {
-    Member(usize),
-    Leader,
+/// The state of a schedule that is being carried out.
+pub(super) struct Nemesis<'a> {
+    shared: &'a Shared,
+    program: Program,
+    bound: Duration,
+    conditions: Conditions,
+    /// Every step and its result, with the time.
+    pub(super) journal: Vec<String>,
+    /// The steps that were faults.
+    pub(super) faults: Vec<String>,
+    /// From when the fastest clock was fast by how many percent.
+    pub(super) clocks: Vec<(u64, i32)>,
+    /// What the holds found.
+    pub(super) violations: Vec<Violation>,
 }
 
-/// Something that goes wrong.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    Kill(Whom),
-    KillAll,
-    Pause(Whom),
-    /// Nobody hears it and it hears nobody.
-    Isolate(Whom),
-    /// The others do not hear it.
-    Mute(Whom),
-    /// It does not hear the others.
-    Deafen(Whom),
-    /// Two members do not hear each other; a third hears both.
-    Part(usize, usize),
-    /// Its links come and go.
-    Flap(Whom),
-    Compact(i64),
-    /// Another member is to lead.
-    MoveLeader(usize),
-    /// A member is removed, loses its disk, and comes back as another; as a learner first or not.
-    Replace(usize, bool),
-}
-
-/// A fault, the calm before it, and how long it lasts.
-#[derive(Clone, Debug)]
-pub(super) struct Step {
-    calm: Duration,
-    fault: Fault,
-    lasts: Duration,
-}
-
-/// The schedules of a run: one for what hits members and links, one for what clients may do.
-pub(super) fn schedules(
-    seed: u64,
-    members: usize,
-    span: Duration,
-    replace: bool,
-) -> [Vec<Step>; 2] {
-    let mut harsh = generator(seed, 1);
-    let mut gentle = generator(seed, 2);
-    let draw = |random: &mut StdRng, pick: &dyn Fn(&mut StdRng) -> Fault| {
-        let (mut steps, mut total) = (Vec::new(), Duration::ZERO);
-        while total < span {
-            let calm = Duration::from_millis(random.random_range(CALM_MS.0..CALM_MS.1));
-            let lasts = Duration::from_millis(random.random_range(FAULT_MS.0..FAULT_MS.1));
-            steps.push(Step { calm, fault: pick(random), lasts });
-            total += calm + lasts;
+/// Repeats `attempt` until it answers `Some`.
+pub(super) async fn within<T>(
+    limit: Duration,
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Option<T>,
+) -> Result<T, String> {
+    let deadline = clock::now() + limit;
+    while clock::now() < deadline {
+        if let Some(result) = attempt().await {
+            return Ok(result);
         }
-        steps
-    };
-    [
-        draw(&mut harsh, &|random| harsh_fault(random, members, replace)),
-        draw(&mut gentle, &|random| gentle_fault(random, members)),
-    ]
-}
-
-fn harsh_fault(random: &mut StdRng, members: usize, replace: bool) -> Fault {
-    let one = random.random_range(0..members);
-    let whom = if random.random() { Whom::Leader } else { Whom::Member(one) };
-    if members == 1 {
-        return if random.random() { Fault::Kill(whom) } else { Fault::Pause(whom) };
+        tokio::time::sleep(INTERVAL).await;
     }
-    match random.random_range(0..16 + if replace { 3 } else { 0 }) {
-        0..4 => Fault::Kill(whom),
-        4 => Fault::KillAll,
-        5..8 => Fault::Pause(whom),
-        8..10 => Fault::Isolate(whom),
-        10..12 => Fault::Mute(whom),
-        12 => Fault::Deafen(whom),
-        13 => Fault::Part(one, (one + 1) % members),
-        14..16 => Fault::Flap(whom),
-        _ => Fault::Replace(one, random.random()),
+    Err(format!("{what}: not within {limit:?}"))
+}
+
+impl<'a> Nemesis<'a> {
+    pub(super) fn new(shared: &'a Shared, program: Program, bound: Duration) -> Self {
+        let conditions = Conditions::new(shared.endpoints.len());
+        let (journal, faults, clocks, violations) = Default::default();
+        Self { shared, program, bound, conditions, journal, faults, clocks, violations }
     }
-}
 
-fn gentle_fault(random: &mut StdRng, members: usize) -> Fault {
-    if members > 1 && random.random_range(0..4) == 0 {
-        return Fault::MoveLeader(random.random_range(0..members));
-    }
-    // Often close to the last revision: that is where deletes and slow watchers are.
-    let most = if random.random() { 5 } else { COMPACT_BEHIND_MAX };
-    Fault::Compact(random.random_range(0..most))
-}
-
-/// Does one schedule after another until the run stops; returns what was done.
-pub(super) async fn rage(shared: Shared, steps: Vec<Step>, number: u32) -> Vec<String> {
-    let mut done = Vec::new();
-    for step in steps {
-        if !wait(&shared, step.calm).await {
-            break;
-        }
-        done.push(format!("{:.1} s: {:?}", shared.recorder.now() as f64 / 1e6, step.fault));
-        if cause(&shared, &step, number).await {
-            done.push(format!("{:.1} s: replaced", shared.recorder.now() as f64 / 1e6));
-        }
-    }
-    done
-}
-
-/// Waits; `false` if the run stops.
-async fn wait(shared: &Shared, span: Duration) -> bool {
-    tokio::time::timeout(span, shared.stop.wait()).await.is_err()
-}
-
-async fn find(shared: &Shared, whom: Whom) -> usize {
-    match whom {
-        Whom::Member(member) => member,
-        Whom::Leader => shared.cluster.read().await.leader().await.unwrap_or(0),
-    }
-}
-
-/// Causes a fault, waits, and undoes it. Answers whether a member was replaced.
-async fn cause(shared: &Shared, step: &Step, number: u32) -> bool {
-    let members = shared.cluster.read().await.size();
-    let all = 0..members;
-    let cut = async |from: usize, to: usize, cut: bool| {
-        shared.cluster.read().await.links().set(from, to, cut);
-    };
-    match &step.fault {
-        Fault::Kill(whom) => {
-            let member = find(shared, *whom).await;
-            shared.cluster.write().await.kill(member);
-            wait(shared, step.lasts).await;
-            shared.cluster.write().await.launch(member);
-        }
-        Fault::KillAll => {
-            for member in all.clone() {
-                shared.cluster.write().await.kill(member);
-            }
-            wait(shared, step.lasts / 4).await;
-            for member in all {
-                shared.cluster.write().await.launch(member);
-            }
-        }
-        Fault::Pause(whom) => {
-            let member = find(shared, *whom).await;
-            shared.cluster.write().await.pause(member, true);
-            wait(shared, step.lasts).await;
-            shared.cluster.write().await.pause(member, false);
-        }
-        Fault::Isolate(whom) | Fault::Mute(whom) | Fault::Deafen(whom) | Fault::Flap(whom) => {
-            let member = find(shared, *whom).await;
-            let (out, into) = match step.fault {
-                Fault::Mute(_) => (true, false),
-                Fault::Deafen(_) => (false, true),
-                _ => (true, true),
+    /// Takes the steps and lets the cluster settle. `Err` says which step could not be taken.
+    pub(super) async fn run(&mut self, steps: &[Step]) -> Result<(), String> {
+        self.note(format!("{} ms since the epoch", clock::wall_ms()));
+        for step in steps {
+            let step = match (self.program, step) {
+                // etcd does not repair itself, and links no files for a snapshot.
+                (Program::Etcd, Step::Damage(role, ..)) => Step::Kill(*role),
+                (Program::Etcd, Step::HangInSnapshot(role)) => Step::Disk(*role, Disk::Hung),
+                _ => step.clone(),
             };
-            let flaps = matches!(step.fault, Fault::Flap(_));
-            let times = if flaps { step.lasts.as_millis() as u64 / FLAP_MS } else { 1 };
-            for time in 0..times {
-                let on = time % 2 == 0;
-                for other in all.clone() {
-                    cut(member, other, out && on).await;
-                    cut(other, member, into && on).await;
-                }
-                wait(shared, if flaps { Duration::from_millis(FLAP_MS) } else { step.lasts }).await;
+            self.note(format!("{step:?}"));
+            if step.is_fault() {
+                self.faults.extend(self.journal.last().cloned());
             }
-            shared.cluster.read().await.links().heal();
+            self.take(&step).await.map_err(|why| format!("{step:?}: {why}"))?;
         }
-        Fault::Part(one, other) => {
-            cut(*one, *other, true).await;
-            cut(*other, *one, true).await;
-            wait(shared, step.lasts).await;
-            shared.cluster.read().await.links().heal();
+        self.shared.calm.trigger();
+        self.take(&Step::Settle).await?;
+        self.note("settled".to_owned());
+        Ok(())
+    }
+
+    fn note(&mut self, text: String) {
+        self.journal.push(format!("{:.1} s: {text}", self.shared.recorder.now() as f64 / 1e6));
+    }
+
+    async fn take(&mut self, step: &Step) -> Result<(), String> {
+        let (shared, cluster) = (self.shared, &self.shared.cluster);
+        let before = self.conditions.clone();
+        match *step {
+            Step::Settle => self.settle().await?,
+            Step::Rejoin(role, learner) => self.rejoin(role, learner).await?,
+            Step::Stop(role) => self.stop(before.member(role)).await,
+            _ => {}
         }
-        Fault::Compact(behind) => compact(shared, *behind, number).await,
-        Fault::MoveLeader(to) => move_leader(shared, *to).await,
-        Fault::Replace(member, learner) => {
-            let replaced = replace(shared, *member, *learner).await.is_ok();
-            if !replaced {
-                shared.cluster.write().await.launch(*member);
+        self.impose(step).await;
+        match *step {
+            Step::FindLeader => {
+                let since = shared.recorder.now();
+                let leader = async || shared.showing(Sign::Leads, since).pop();
+                self.conditions.first = within(RECOVERY_LIMIT, "a leader", leader).await?;
+                self.note(format!("role 0 is member {}", self.conditions.first));
             }
-            return replaced;
+            Step::Wait(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
+            Step::Hold(ms) => {
+                self.await_starts().await?;
+                self.hold(ms).await;
+            }
+            Step::HangInSnapshot(role) => {
+                let member = before.member(role);
+                let hangs = async || cluster.read().await.host(member).is_hung().then_some(());
+                within(RECOVERY_LIMIT, "a snapshot", hangs).await?;
+            }
+            Step::Damage(role, file, harm, number) => {
+                let data = cluster.read().await.data(before.member(role));
+                let done = damage(&data.join("member"), file, harm, number as usize);
+                self.note(done.map_err(|error| error.to_string())?);
+            }
+            Step::Clock(role, _) if self.program == Program::Kijabi => {
+                let loaded = cluster.read().await.host(before.member(role)).has_clock();
+                loaded.then_some(()).ok_or("clock rates need a dynamically linked program")?;
+            }
+            Step::Lead(role) if before.is_whole() => {
+                let lead = async || operator::lead(shared, before.member(role)).await;
+                within(RECOVERY_LIMIT, "the transfer", lead).await?;
+            }
+            Step::Lead(role) => _ = operator::lead(shared, before.member(role)).await,
+            Step::Remove(role) => _ = operator::remove(shared, before.member(role), INTERVAL).await,
+            Step::Upgrade(role) => cluster.write().await.upgrade(before.member(role)),
+            Step::Lease(ttl) => {
+                let grant = async || {
+                    holder::abandon(shared, &shared.connect(before.first).await?, ttl).await
+                };
+                within(RECOVERY_LIMIT, "a lease", grant).await?;
+            }
+            _ => {}
         }
+        Ok(())
     }
-    false
-}
 
-async fn compact(shared: &Shared, behind: i64, number: u32) {
-    let collected = shared.collected.load(Ordering::Relaxed);
-    let revision = (shared.seen.load(Ordering::Relaxed) - behind).min(collected);
-    let cluster = shared.cluster.read().await;
-    for member in 0..cluster.size() {
-        if revision < 2 {
-            return;
-        }
-        let (client, session) = (cluster.connect(member).await, cluster.session(member));
-        let Some(client) = client else { continue };
-        let request = Request::Compact(revision);
-        // A compaction of unknown fate is in the history, too.
-        let _ = ask(&client, &shared.recorder, (number, session), request, CALL_LIMIT).await;
-        return;
-    }
-}
-
-async fn move_leader(shared: &Shared, to: usize) {
-    let cluster = shared.cluster.read().await;
-    let (Some(leader), Some(status)) = (cluster.leader().await, cluster.status(to).await) else {
-        return;
-    };
-    let Some(client) = cluster.connect(leader).await else { return };
-    let target_id = status.header.map_or(0, |header| header.member_id);
-    let mut maintenance = client.maintenance();
-    let request = maintenance.move_leader(pb::MoveLeaderRequest { target_id });
-    // It may be refused, and it may have lost its office meanwhile: both are fine.
-    let _ = tokio::time::timeout(CALL_LIMIT, request).await;
-}
-
-/// Removes a member, wipes its disk, adds it again and starts it. `Err` = it is still the old one.
-async fn replace(shared: &Shared, member: usize, learner: bool) -> Result<(), ()> {
-    let (id, url) = {
-        let cluster = shared.cluster.read().await;
-        let status = cluster.status(member).await.ok_or(())?;
-        (status.header.map_or(0, |header| header.member_id), cluster.peer_url(member))
-    };
-    let other = other_client(shared, member).await.ok_or(())?;
-    let mut cluster = other.cluster();
-    let removal = cluster.member_remove(pb::MemberRemoveRequest { id });
-    match tokio::time::timeout(CALL_LIMIT, removal).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(_)) => return Err(()),
-        // Whether it is gone is looked up below.
-        Err(_) => {}
-    }
-    shared.cluster.write().await.wipe(member);
-    let deadline = clock::now() + REPLACE_LIMIT;
-    while clock::now() < deadline {
-        if let Some(other) = other_client(shared, member).await {
-            match is_listed(&other, &url).await {
-                Some(Some(listed)) if listed == id => {
-                    let mut cluster = other.cluster();
-                    let again = cluster.member_remove(pb::MemberRemoveRequest { id });
-                    let _ = tokio::time::timeout(CALL_LIMIT, again).await;
-                }
-                // It was added: its answer may have been lost.
-                Some(Some(_)) => break,
-                Some(None) => {
-                    let request =
-                        pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: learner };
-                    let _ =
-                        tokio::time::timeout(CALL_LIMIT, other.cluster().member_add(request)).await;
-                }
-                None => {}
+    /// Brings links, machines and processes into the conditions after `step`.
+    async fn impose(&mut self, step: &Step) {
+        let before = self.conditions.clone();
+        self.conditions.apply(step);
+        let mut cluster = self.shared.cluster.write().await;
+        cluster.impose(&self.conditions);
+        let fastest = self.conditions.members.iter().map(|it| it.clock_percent).max();
+        self.clocks.push((self.shared.recorder.now(), fastest.unwrap_or(0)));
+        for (at, (was, is)) in before.members.iter().zip(&self.conditions.members).enumerate() {
+            match (was.life, is.life) {
+                (_, Life::Down) => cluster.kill(at),
+                (Life::Down, _) => cluster.launch(at),
+                (_, life) => cluster.pause(at, life == Life::Paused),
             }
         }
-        tokio::time::sleep(Duration::from_millis(FLAP_MS)).await;
     }
-    shared.cluster.write().await.launch(member);
-    if learner {
-        promote(shared, member, &url).await;
-    }
-    Ok(())
-}
 
-/// Makes a voter of the learner at `url`, which may take until it has caught up.
-async fn promote(shared: &Shared, member: usize, url: &str) {
-    let deadline = clock::now() + REPLACE_LIMIT;
-    while clock::now() < deadline {
-        if let Some(other) = other_client(shared, member).await
-            && let Some(Some(id)) = is_listed(&other, url).await
-        {
-            let mut cluster = other.cluster();
-            let request = cluster.member_promote(pb::MemberPromoteRequest { id });
-            match tokio::time::timeout(CALL_LIMIT, request).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(status))
-                    if status.message().contains("can only promote a learner member")
-                        && !status.message().contains("in sync") =>
-                {
-                    return;
-                }
-                _ => {}
+    /// A member that is still reading its data is not connected yet.
+    async fn await_starts(&self) -> Result<(), String> {
+        for (at, member) in self.conditions.members.iter().enumerate() {
+            if member.life == Life::Restarted && member.works() {
+                let listens = async || self.shared.cluster.read().await.listens(at).then_some(());
+                within(RECOVERY_LIMIT, &format!("the start of member {at}"), listens).await?;
             }
         }
-        tokio::time::sleep(Duration::from_millis(FLAP_MS)).await;
+        Ok(())
     }
-}
 
-/// The id under which the cluster knows `url`; the outer `None` = nobody answered.
-async fn is_listed(client: &Client, url: &str) -> Option<Option<u64>> {
-    let request = pb::MemberListRequest { linearizable: true };
-    let mut cluster = client.cluster();
-    let list = tokio::time::timeout(CALL_LIMIT, cluster.member_list(request)).await.ok()?.ok()?;
-    let members = list.into_inner().members;
-    Some(members.iter().find(|m| m.peer_ur_ls.iter().any(|own| own == url)).map(|m| m.id))
-}
-
-/// A client of a member that is not `member`.
-async fn other_client(shared: &Shared, member: usize) -> Option<Client> {
-    let cluster = shared.cluster.read().await;
-    for other in (0..cluster.size()).filter(|other| *other != member) {
-        if cluster.serves(other).await {
-            return cluster.connect(other).await;
+    async fn hold(&mut self, least_ms: u64) {
+        let from = self.shared.recorder.now();
+        let (hold, until) = (Hold::new(&self.conditions, from, self.bound), from + least_ms * 1000);
+        self.shared.observations.lock().clear();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            self.shared.cluster.write().await.reap();
+            let (now, seen) = (self.shared.recorder.now(), self.shared.observations.lock().clone());
+            let violations = hold.check(&seen, now);
+            if !violations.is_empty() || (now > until && hold.is_met_after(&seen, until)) {
+                let mut longest = BTreeMap::new();
+                for (demand, wait) in hold.waits(&seen, now) {
+                    let of_rule = longest.entry(demand.rule).or_insert(wait);
+                    *of_rule = wait.max(*of_rule);
+                }
+                let waits = longest.iter().map(|(rule, wait)| format!("{rule} {wait:.1?}"));
+                self.note(format!("longest waits: {}", waits.collect::<Vec<_>>().join(", ")));
+                return self.violations.extend(violations);
+            }
         }
     }
-    None
+
+    async fn stop(&self, member: usize) {
+        let cluster = &self.shared.cluster;
+        cluster.write().await.terminate(member);
+        let ended = async || (!cluster.write().await.runs(member)).then_some(());
+        // One that is paused, or whose disk hangs, cannot stop.
+        let _ = within(STOP_LIMIT, "the end", ended).await;
+        cluster.write().await.kill(member);
+    }
+
+    /// Restarts the members that have ended by themselves, as a service manager would.
+    async fn revive(&self) {
+        let mut cluster = self.shared.cluster.write().await;
+        for (at, member) in self.conditions.members.iter().enumerate() {
+            if member.life != Life::Down && !member.leaving && cluster.crashes().is_empty() {
+                cluster.launch(at);
+            }
+        }
+    }
+
+    async fn rejoin(&mut self, role: usize, learner: bool) -> Result<(), String> {
+        let (shared, member) = (self.shared, self.conditions.member(role));
+        self.impose(&Step::Remove(role)).await;
+        let remove = async || {
+            self.revive().await;
+            operator::remove(shared, member, REMOVAL_LIMIT).await
+        };
+        within(RECOVERY_LIMIT, "the removal", remove).await?;
+        shared.cluster.write().await.wipe(member);
+        let add = async || operator::add(shared, member, learner).await;
+        within(RECOVERY_LIMIT, "the addition", add).await?;
+        shared.cluster.write().await.launch(member);
+        self.impose(&Step::Rejoin(role, learner)).await;
+        self.faults.push(format!("member {member} was replaced"));
+        Ok(())
+    }
+
+    async fn settle(&mut self) -> Result<(), String> {
+        let (shared, size) = (self.shared, self.conditions.members.len());
+        self.impose(&Step::Heal).await;
+        for role in 0..size {
+            if self.conditions.members[self.conditions.member(role)].leaving {
+                self.rejoin(role, false).await?;
+            }
+        }
+        let healed = shared.recorder.now();
+        for member in 0..size {
+            let well = async || {
+                self.revive().await;
+                if self.conditions.members[member].may_exit {
+                    operator::promote(shared, member).await?;
+                }
+                let writes = shared.showing(Sign::Committed, healed).contains(&member);
+                (writes && is_healthy(shared, member).await).then_some(())
+            };
+            within(RECOVERY_LIMIT, &format!("the recovery of member {member}"), well).await?;
+        }
+        Ok(())
+    }
 }

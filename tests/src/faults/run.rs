@@ -6,36 +6,83 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::fs;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
 use kijabi_common::clock;
-use kijabi_common::tasks::{self, Shutdown};
+use kijabi_common::tasks;
 use kijabi_proto::etcdserverpb as pb;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, Program};
-use super::nemesis::{rage, schedules};
-use super::record::Recorder;
-use super::traffic::{Shared, client, read_all};
+use super::holder::{have_ended, holder};
+use super::nemesis::{Nemesis, RECOVERY_LIMIT, within};
+use super::oracle::check_leases;
+use super::probe::prober;
+use super::schedule::Schedule;
+use super::traffic::{Shared, client, compactor, read_all};
 use super::watcher::watcher;
+use crate::etcd::other_etcd;
 use crate::linear::{self, Answer, Entry, History, Mode, Request, Violation, WatchKind};
+use crate::process::{self, kijabi};
 
 /// How long the search for an order may take.
 const VERDICT_LIMIT: Duration = Duration::from_secs(120);
 /// How much of a run's beginning is also checked without short cuts.
 const PLAIN_REVISIONS_MAX: i64 = 600;
 const PLAIN_LIMIT: Duration = Duration::from_secs(20);
-/// How long everybody may take to be well again after the last fault.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
-/// How long a watcher may take to see the last revision then.
+/// How long a watcher may take to see the last revision at the end.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(20);
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a run is to be.
+/// Clients that hold leases.
+const HOLDERS: u32 = 3;
+
+/// What a schedule is run on and with.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Setup {
+    /// Whose program. etcd is the one that `KIJABI_TEST_ETCD` names, or else Debian's.
+    pub program: Program,
+    /// Decides what clients ask for.
+    pub seed: u64,
+    /// How many clients, each with one request under way.
+    pub clients: u32,
+    /// How long a client waits after each answer.
+    pub pace: Duration,
+    /// How many watchers.
+    pub watchers: u32,
+    /// How long a connected majority may take to commit.
+    pub bound: Duration,
+}
+
+impl Setup {
+    /// Light traffic, and a bound of ten default election timeouts.
+    pub fn new(program: Program, seed: u64) -> Self {
+        let (pace, bound) = (Duration::from_millis(50), Duration::from_secs(10));
+        Self { program, seed, clients: 4, pace, watchers: 3, bound }
+    }
+}
+
+/// What came of a schedule.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The counts and the verdict.
+    pub report: Report,
+    /// Every step with its time, and the longest waits of each hold.
+    pub journal: Vec<String>,
+    /// Leases that were granted.
+    pub leases: usize,
+    /// How often the lock was taken.
+    pub locks: usize,
+}
+
+/// A run of [`Schedule::rapid`] under full load.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Whose program.
@@ -71,7 +118,7 @@ pub struct Report {
     pub verdict: Duration,
     /// Everything that was wrong.
     pub violations: Vec<Violation>,
-    /// Where the members' logs and the history are, if anything was wrong.
+    /// Where the members' logs, the journal and the history are, if anything was wrong.
     pub evidence: Option<PathBuf>,
 }
 
@@ -98,7 +145,6 @@ impl Display for Report {
                     let text: String = violation.to_string().chars().take(1500).collect();
                     writeln!(f, "  {text}")?;
                 }
-                writeln!(f, "  faults: {:#?}", self.faults)?;
                 write!(f, "  evidence: {:?}", self.evidence)
             }
         }
@@ -107,94 +153,136 @@ impl Display for Report {
 
 /// Runs a plan.
 pub async fn run(plan: &Plan) -> Report {
-    // Snapshots and purges happen every few seconds, so that a member that was away needs one.
-    let flags: &[&str] = match plan.program {
-        Program::Kijabi => &["--snapshot-count=1000", "--snapshot-catchup-entries=200"],
-        Program::Etcd => &["--snapshot-count=1000"],
+    let Plan { program, members, seed, span, clients, watchers, replace } = *plan;
+    let setup = Setup { clients, watchers, pace: Duration::ZERO, ..Setup::new(program, seed) };
+    carry_out(&setup, &Schedule::rapid(seed, members, span, replace), false).await.report
+}
+
+/// Runs any schedule; this needs root. An upgrade begins on `KIJABI_OLDER_BINARY`.
+pub async fn run_schedule(setup: &Setup, schedule: &Schedule) -> Outcome {
+    carry_out(setup, schedule, true).await
+}
+
+async fn start(program: Program, schedule: &Schedule, hosted: bool) -> Cluster {
+    let binary = match program {
+        Program::Kijabi if schedule.upgrades() => {
+            std::env::var_os("KIJABI_OLDER_BINARY").expect("KIJABI_OLDER_BINARY is set").into()
+        }
+        Program::Kijabi => kijabi(),
+        Program::Etcd => other_etcd().unwrap_or_else(|| "etcd".into()),
     };
-    let cluster = Cluster::start(plan.program, plan.members, flags).await;
-    let shared = Shared {
-        cluster: Arc::new(RwLock::new(cluster)),
-        recorder: Recorder::new(),
-        seen: Arc::new(AtomicI64::new(1)),
-        collected: Arc::new(AtomicI64::new(1)),
-        stop: Shutdown::new(),
-        give_up: Shutdown::new(),
-        seed: plan.seed,
-    };
+    let mut flags = Vec::new();
+    if let Some(count) = schedule.snapshot_count {
+        flags.push(format!("--snapshot-count={count}"));
+        // So that a member that was away needs a snapshot. etcd has the flag since 3.6.
+        if program == Program::Kijabi || help(&binary).contains("--snapshot-catchup-entries") {
+            flags.push(format!("--snapshot-catchup-entries={}", count / 5));
+        }
+    }
+    Cluster::start_with(program, &binary, schedule.members, flags, hosted).await
+}
+
+fn help(binary: &Path) -> String {
+    let output = process::run(Command::new(binary).arg("--help"));
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn start_clients(shared: &Shared, setup: &Setup) -> Vec<JoinHandle<()>> {
+    let clients = 0..setup.clients;
+    let clients = clients.map(|n| tasks::spawn("client", client(shared.clone(), n, setup.pace)));
+    let holders = (0..HOLDERS).map(|n| tasks::spawn("holder", holder(shared.clone(), n)));
+    let members = 0..shared.endpoints.len();
+    let probers = members.map(|member| tasks::spawn("prober", prober(shared.clone(), member)));
+    let compactor = tasks::spawn("compactor", compactor(shared.clone()));
+    clients.chain(holders).chain(probers).chain([compactor]).collect()
+}
+
+async fn carry_out(setup: &Setup, schedule: &Schedule, hosted: bool) -> Outcome {
+    let shared = Shared::new(start(setup.program, schedule, hosted).await, setup.seed);
     let (goal, goal_seen) = watch::channel(None);
-    let clients: Vec<_> =
-        (0..plan.clients).map(|n| tasks::spawn("client", client(shared.clone(), n))).collect();
-    let watchers: Vec<_> = (0..plan.watchers)
+    let clients = start_clients(&shared, setup);
+    let watchers: Vec<_> = (0..setup.watchers)
         .map(|n| tasks::spawn("watcher", watcher(shared.clone(), n, goal_seen.clone())))
         .collect();
-    let steps = schedules(plan.seed, plan.members, plan.span, plan.replace);
-    let lanes: Vec<_> = (1_000_000..)
-        .zip(steps)
-        .map(|(number, steps)| tasks::spawn("faults", rage(shared.clone(), steps, number)))
-        .collect();
-    tokio::time::sleep(plan.span).await;
+    let mut nemesis = Nemesis::new(&shared, setup.program, setup.bound);
+    let settled = nemesis.run(&schedule.steps).await;
+    let Nemesis { journal, faults, clocks, violations, .. } = nemesis;
+    let mut report = Report { faults, violations, ..Report::default() };
+    shared.calm.trigger();
     shared.stop.trigger();
-    let mut report = Report::default();
-    for lane in lanes {
-        report.faults.extend(lane.await.expect("faults do not panic"));
-    }
+    let seconds = shared.recorder.now() as f64 / 1e6;
     for client in clients {
         client.await.expect("a client does not panic");
     }
-    let seconds = plan.span.as_secs_f64();
-    match recover(&shared).await {
+    let last = match settled {
+        Ok(()) => come_to_rest(&shared, setup.bound).await,
+        Err(why) => Err(why),
+    };
+    match &last {
         Ok(last) => {
-            goal.send_replace(Some(last));
-            let waiting = shared.give_up.clone();
-            let patience = tasks::spawn("patience", async move {
-                tokio::time::sleep(CATCH_UP_LIMIT).await;
-                waiting.trigger();
-            });
-            for ended in join_all(watchers).await {
-                if let Err(why) = ended.expect("a watcher does not panic") {
-                    report.violations.push(violation("LIVE", why));
-                }
-            }
-            patience.abort();
-            report.revisions = last;
-            report.violations.extend(same_hashes(&shared, last).await);
-            judge(&shared, &mut report, last);
+            goal.send_replace(Some(*last));
+            report.revisions = *last;
+            report.violations.extend(catch_up(&shared, watchers).await);
+            report.violations.extend(same_hashes(&shared, *last).await);
         }
         Err(why) => {
             shared.give_up.trigger();
             join_all(watchers).await;
+            report.revisions = shared.seen.load(Ordering::Relaxed);
             report.violations.push(violation("LIVE", why));
-            judge(&shared, &mut report, shared.seen.load(Ordering::Relaxed));
         }
     }
+    let mut cluster = shared.cluster.write().await;
+    for member in 0..cluster.size() {
+        cluster.kill(member);
+    }
+    report.violations.extend(cluster.crashes().iter().map(|text| violation("CRASH", text)));
+    let (mut history, leases) = (shared.recorder.take(), shared.leases.lock().clone());
+    if last.is_ok() {
+        report.violations.extend(check_leases(&leases, &history.watches, &clocks));
+    }
+    forget_later(&mut history, report.revisions);
+    judge(&history, &mut report);
     report.rate = report.requests.0 as f64 / seconds;
     if !report.violations.is_empty() {
-        let mut cluster = shared.cluster.write().await;
         cluster.keep();
+        // What cannot be written is only missed by whoever looks into it.
+        let save = |name: &str, text: String| _ = fs::write(cluster.folder().join(name), text);
+        save("history", format!("{history:#?}"));
+        save("journal", journal.join("\n"));
+        save("schedule.json", serde_json::to_string(schedule).expect("plain data"));
         report.evidence = Some(cluster.folder().to_owned());
     }
-    report
+    let locks = leases.iter().filter(|lease| lease.locks && lease.attached.is_some()).count();
+    Outcome { report, journal, leases: leases.len(), locks }
+}
+
+/// Waits until the watchers have seen the last revision.
+async fn catch_up(
+    shared: &Shared,
+    watchers: Vec<JoinHandle<Result<(), String>>>,
+) -> Vec<Violation> {
+    let waiting = shared.give_up.clone();
+    let patience = tasks::spawn("patience", async move {
+        tokio::time::sleep(CATCH_UP_LIMIT).await;
+        waiting.trigger();
+    });
+    let ended = join_all(watchers).await;
+    patience.abort();
+    let behind = ended.into_iter().filter_map(|it| it.expect("a watcher does not panic").err());
+    behind.map(|why| violation("LIVE", why)).collect()
 }
 
 fn violation(rule: &'static str, what: impl Into<String>) -> Violation {
     Violation { rule, what: what.into() }
 }
 
-/// Ends all faults and waits until everybody answers; returns the last revision.
-async fn recover(shared: &Shared) -> Result<i64, String> {
-    {
-        let mut cluster = shared.cluster.write().await;
-        cluster.links().heal();
-        for member in 0..cluster.size() {
-            cluster.pause(member, false);
-            cluster.launch(member);
-        }
-        if let [first, ..] = cluster.crashes() {
-            return Err(first.clone());
-        }
-    }
-    let members = shared.cluster.read().await.size();
+/// Waits until all leases have ended and all members agree; returns the last revision.
+async fn come_to_rest(shared: &Shared, bound: Duration) -> Result<i64, String> {
+    let ttl = shared.leases.lock().iter().map(|lease| lease.ttl).max().unwrap_or(0);
+    let ended = async || have_ended(shared).await.then_some(());
+    within(Duration::from_secs(ttl as u64) + bound, "the end of all leases", ended).await?;
+    let members = shared.endpoints.len();
     let deadline = clock::now() + RECOVERY_LIMIT;
     let mut revisions = vec![None; members];
     loop {
@@ -237,25 +325,16 @@ async fn same_hashes(shared: &Shared, revision: i64) -> Option<Violation> {
 }
 
 /// Checks the history, in the order found by the short cuts, and its beginning without them.
-fn judge(shared: &Shared, report: &mut Report, last: i64) {
-    let mut history = shared.recorder.take();
-    forget_later(&mut history, last);
+fn judge(history: &History, report: &mut Report) {
     let unknown = history.entries.iter().filter(|entry| entry.returned.is_none()).count();
     report.requests = (history.entries.len(), unknown);
     let events = history.watches.iter().map(|watch| watch.events().count()).sum();
     report.watched = (history.watches.len(), events);
     let started = clock::now();
-    report.violations.extend(linear::check(&history, Mode::Placed, VERDICT_LIMIT));
-    let plain = linear::check(&beginning(&history), Mode::Plain, PLAIN_LIMIT);
+    report.violations.extend(linear::check(history, Mode::Placed, VERDICT_LIMIT));
+    let plain = linear::check(&beginning(history), Mode::Plain, PLAIN_LIMIT);
     report.violations.extend(plain);
     report.verdict = clock::now() - started;
-    if !report.violations.is_empty() {
-        let cluster = shared.cluster.try_read();
-        if let Ok(cluster) = cluster {
-            // What cannot be written is only missed by whoever looks into it.
-            let _ = fs::write(cluster.folder().join("history"), format!("{history:#?}"));
-        }
-    }
 }
 
 /// Requests of unknown fate may take effect after the last read; nobody can place those.

@@ -8,12 +8,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use kijabi_common::tasks::Shutdown;
+use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::RwLock;
 
 use super::cluster::{Cluster, connect};
 use super::generator;
+use super::oracle::{Lease, Observation, Sign};
 use super::record::{Recorder, ask};
 use crate::etcd::Client;
 use crate::linear::{Answer, Condition, Field, Op, Range, Request};
@@ -26,22 +28,79 @@ const ANSWER_LIMIT: Duration = Duration::from_millis(1500);
 const PAUSE: Duration = Duration::from_millis(20);
 /// How far reads of the past go.
 const PAST_MAX: i64 = 400;
+/// How far behind the last revision compactions stay at most.
+const COMPACT_BEHIND_MAX: i64 = 300;
+/// The compactor's number as a client.
+const COMPACTOR: u32 = 1_000_000;
 
 /// What everybody shares.
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) cluster: Arc<RwLock<Cluster>>,
+    /// Where clients connect to each member.
+    pub(super) endpoints: Vec<String>,
     pub(super) recorder: Recorder,
+    /// What the probes have shown since the last hold began.
+    pub(super) observations: Arc<Mutex<Vec<Observation>>>,
+    /// The leases that their holders are done with.
+    pub(super) leases: Arc<Mutex<Vec<Lease>>>,
     /// The highest revision that anybody has seen.
     pub(super) seen: Arc<AtomicI64>,
     /// The revision up to which one watcher has seen everything. Nothing after it is compacted:
     /// without that watcher nobody could tell which request of unknown fate did what.
     pub(super) collected: Arc<AtomicI64>,
-    /// Clients and faults end.
+    /// Clients that read and write end.
+    pub(super) calm: Shutdown,
+    /// Probes, holders and the compactor end.
     pub(super) stop: Shutdown,
     /// Watchers end, whether or not they have seen everything.
     pub(super) give_up: Shutdown,
     pub(super) seed: u64,
+}
+
+impl Shared {
+    pub(super) fn new(cluster: Cluster, seed: u64) -> Self {
+        Self {
+            endpoints: (0..cluster.size()).map(|member| cluster.endpoint(member)).collect(),
+            cluster: Arc::new(RwLock::new(cluster)),
+            recorder: Recorder::new(),
+            observations: Arc::default(),
+            leases: Arc::default(),
+            seen: Arc::new(AtomicI64::new(1)),
+            collected: Arc::new(AtomicI64::new(1)),
+            calm: Shutdown::new(),
+            stop: Shutdown::new(),
+            give_up: Shutdown::new(),
+            seed,
+        }
+    }
+
+    pub(super) async fn connect(&self, member: usize) -> Option<Client> {
+        connect(&self.endpoints[member]).await
+    }
+
+    pub(super) async fn connect_any(&self, random: &mut StdRng) -> Option<Client> {
+        self.connect(random.random_range(0..self.endpoints.len())).await
+    }
+
+    /// Waits; `false` if the run stops.
+    pub(super) async fn wait(&self, span: Duration) -> bool {
+        tokio::time::timeout(span, self.stop.wait()).await.is_err()
+    }
+
+    /// The members that showed `sign` to a probe that was sent after `since`.
+    pub(super) fn showing(&self, sign: Sign, since: u64) -> Vec<usize> {
+        let seen = self.observations.lock();
+        seen.iter().filter(|it| it.called > since && it.sign == sign).map(|it| it.member).collect()
+    }
+}
+
+/// The response to a call that succeeds within `limit`.
+pub(super) async fn answer<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Option<T> {
+    Some(tokio::time::timeout(limit, call).await.ok()?.ok()?.into_inner())
 }
 
 /// A key by number.
@@ -54,14 +113,14 @@ pub(super) fn all() -> Range {
     Range::span("k", "l")
 }
 
-/// One client: asks until the run stops.
-pub(super) async fn client(shared: Shared, number: u32) {
+/// One client: asks until the faults end, and waits for `pace` after each answer.
+pub(super) async fn client(shared: Shared, number: u32, pace: Duration) {
     let mut random = generator(shared.seed, 1000 + u64::from(number));
     let mut member = number as usize;
     let mut values = 0;
     // What this client last knew of each key's revision: its compare-and-set sometimes succeeds.
     let mut known = [0_i64; KEYS as usize];
-    while !shared.stop.is_triggered() {
+    while !shared.calm.is_triggered() {
         let (endpoint, session) = {
             let cluster = shared.cluster.read().await;
             member = (member + 1) % cluster.size();
@@ -71,7 +130,7 @@ pub(super) async fn client(shared: Shared, number: u32) {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        while !shared.stop.is_triggered() {
+        while !shared.calm.is_triggered() {
             values += 1;
             let request = draw(&mut random, &shared, &known, format!("{number}.{values}"));
             let request_copy = request.clone();
@@ -80,8 +139,29 @@ pub(super) async fn client(shared: Shared, number: u32) {
                 Ok(answer) => learn(&shared, &mut known, &request_copy, &answer),
                 Err(()) => break,
             }
+            if !pace.is_zero() {
+                tokio::time::sleep(pace).await;
+            }
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Compacts now and then until the run stops.
+pub(super) async fn compactor(shared: Shared) {
+    let mut random = generator(shared.seed, 2);
+    while shared.wait(Duration::from_millis(random.random_range(200..3000))).await {
+        // Often close to the last revision: that is where deletes and slow watchers are.
+        let most = if random.random() { 5 } else { COMPACT_BEHIND_MAX };
+        let revision = shared.seen.load(Ordering::Relaxed) - random.random_range(0..most);
+        let revision = revision.min(shared.collected.load(Ordering::Relaxed));
+        if revision > 1
+            && let Some(client) = shared.connect_any(&mut random).await
+        {
+            // A compaction of unknown fate is in the history, too.
+            let request = Request::Compact(revision);
+            let _ = ask(&client, &shared.recorder, (COMPACTOR, 0), request, ANSWER_LIMIT).await;
+        }
     }
 }
 
@@ -124,7 +204,8 @@ fn learn(shared: &Shared, known: &mut [i64], request: &Request, answer: &Answer)
     let revision = match answer {
         Answer::Range(revision, kvs) => {
             for kv in kvs {
-                let number = kv.key[1..].parse().unwrap_or(0_usize);
+                // The keys of leases have no number.
+                let Ok(number) = kv.key[1..].parse::<usize>() else { continue };
                 known[number] = known[number].max(kv.modified);
             }
             *revision

@@ -40,7 +40,8 @@ pub struct History {
 /// A promise that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which rule: `LINEAR`, `STALE-1` to `STALE-4`, `W1` to `W14`, or `OUT-OF-TIME`.
+    /// Which rule: `LINEAR`, `STALE-1` to `STALE-4`, `W1` to `W14`, `OUT-OF-TIME`, or one of
+    /// [`crate::faults`].
     pub rule: &'static str,
     /// What was seen.
     pub what: String,

@@ -1,14 +1,17 @@
-//! Three members under load and faults: whatever happens, clients see one store that does one thing
-//! at a time, and watchers see all of it.
+//! Members under load and faults: whatever happens, clients see one store that does one thing at a
+//! time, watchers see all of it, leases keep their time, and a connected majority goes on.
 //!
-//! `make test` runs a few seeds; `make prove` runs many. A seed that fails is run again by
-//! `scripts/prove.sh 1 SEED`, with the number of members before it if it is not three.
+//! `make test` runs most fixed schedules and a few seeds; `make prove` runs many, with exact bounds.
+//! `docs/reliability.md` has the settings.
 
 #![allow(clippy::print_stdout, reason = "what a run was like is its result")]
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{env, fs};
 
-use kijabi_tests::faults::{ClusterProgram, Plan, Report, run};
+use kijabi_tests::faults::schedule::Schedule;
+use kijabi_tests::faults::{ClusterProgram, Plan, Report, Setup, run, run_schedule};
 
 /// How long faults go on.
 const SPAN: Duration = Duration::from_secs(20);
@@ -16,6 +19,10 @@ const SPAN: Duration = Duration::from_secs(20);
 const QUICK_SPAN: Duration = Duration::from_secs(9);
 /// Fewer requests than that are no load, whatever the machine does beside.
 const REQUESTS_MIN: usize = 300;
+/// The same for light traffic.
+const LIGHT_REQUESTS_MIN: usize = 20;
+/// Three times what is promised: the quick runs share the machine with other tests.
+const QUICK_BOUND: Duration = Duration::from_secs(30);
 
 /// As many clients as have requests enough under way in the long runs.
 const CLIENTS: u64 = 96;
@@ -36,22 +43,46 @@ fn plan(seed: u64, members: usize, span: Duration) -> Plan {
 
 /// A number from the environment.
 fn setting(name: &str, default: u64) -> u64 {
-    let text = std::env::var(name);
+    let text = env::var(name);
     text.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
-/// Runs a plan, which must end well and must have been worth it. Returns requests a second.
-async fn prove(plan: &Plan) -> Result<f64, String> {
-    let (seed, members) = (plan.seed, plan.members);
-    let report: Report = run(plan).await;
-    println!("seed {seed}, {members} members: {report}");
-    let again = format!("KIJABI_PROVE_MEMBERS={members} scripts/prove.sh 1 {seed}");
-    let worth = report.requests.0 > REQUESTS_MIN && !report.faults.is_empty();
-    match (report.violations.is_empty(), worth) {
-        (true, true) => Ok(report.rate),
-        (true, false) => Err(format!("seed {seed} proves nothing: no load or no faults")),
-        (false, _) => Err(format!("seed {seed} failed; run it again by: {again}")),
+/// A run must end well and must have been worth it.
+fn verdict(report: &Report, requests_min: usize) -> Result<(), String> {
+    println!("{report}");
+    let worth = report.requests.0 > requests_min && !report.faults.is_empty();
+    match report.violations.first() {
+        None if worth => Ok(()),
+        None => Err("no load or no faults".to_owned()),
+        Some(violation) => Err(violation.rule.to_owned()),
     }
+}
+
+async fn prove(plan: &Plan) -> Result<(), String> {
+    verdict(&run(plan).await, REQUESTS_MIN)
+}
+
+async fn prove_schedule(setup: &Setup, schedule: &Schedule) -> Result<(), String> {
+    let outcome = run_schedule(setup, schedule).await;
+    println!("{}", outcome.journal.join("\n"));
+    println!("{} leases, {} with the lock", outcome.leases, outcome.locks);
+    verdict(&outcome.report, LIGHT_REQUESTS_MIN)
+}
+
+fn schedules() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/schedules")
+}
+
+/// A fixed schedule by its file's name, or any by its absolute path.
+fn read(file: &str) -> Schedule {
+    let text = fs::read_to_string(schedules().join(file)).map_err(|error| error.to_string());
+    text.and_then(|text| Schedule::parse(&text)).unwrap_or_else(|why| panic!("{file}: {why}"))
+}
+
+async fn survives(file: &str) {
+    let mut setup = Setup::new(ClusterProgram::Kijabi, 1);
+    setup.bound = QUICK_BOUND;
+    prove_schedule(&setup, &read(file)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,34 +95,90 @@ async fn three_members_under_kills_pauses_partitions_and_compactions() {
     prove(&plan(2, 3, QUICK_SPAN)).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_returns_while_lookups_are_slow() {
+    survives("slow-names.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_with_slow_disks_elect_a_leader() {
+    survives("slow-disks.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_member_keeps_the_quorum() {
+    survives("distant-member.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_lets_the_majority_elect() {
+    survives("leader-holds-one-follower.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_hangs_in_a_snapshot_hands_over() {
+    survives("hung-snapshot.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_hangs_in_a_sync_hands_over() {
+    survives("hung-sync.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_clock_drift_does_not_shorten_a_lease() {
+    survives("clock-drift.yaml").await;
+}
+
+/// The schedules and seeds of a long run.
+fn long_runs(program: ClusterProgram) -> Vec<(String, u64)> {
+    let (runs, first) = (setting("KIJABI_PROVE_RUNS", 30), setting("KIJABI_PROVE_SEED", 1000));
+    let upgrades = program == ClusterProgram::Kijabi && env::var("KIJABI_OLDER_BINARY").is_ok();
+    let all = format!("fixed,rapid,combined{}", if upgrades { ",upgrade" } else { "" });
+    let mut chosen = Vec::new();
+    for name in env::var("KIJABI_PROVE_SCHEDULES").unwrap_or(all).split(',') {
+        if name == "fixed" {
+            let files = fs::read_dir(schedules()).unwrap().map(|file| file.unwrap().file_name());
+            chosen.extend(files.map(|file| (file.into_string().unwrap(), first)));
+        } else {
+            chosen.extend((first..first + runs).map(|seed| (name.to_owned(), seed)));
+        }
+    }
+    chosen
+}
+
 /// The long part: `scripts/prove.sh`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "minutes to hours: make prove"]
 async fn many_seeds() {
-    let (runs, first) = (setting("KIJABI_PROVE_RUNS", 30), setting("KIJABI_PROVE_SEED", 1000));
-    let members = setting("KIJABI_PROVE_MEMBERS", 3) as usize;
     let span = Duration::from_secs(setting("KIJABI_PROVE_SECONDS", SPAN.as_secs()));
-    // The harness is itself tried on a store that is known: `etcd` must be Debian's.
-    let etcd = std::env::var("KIJABI_PROVE_PROGRAM").is_ok_and(|name| name == "etcd");
+    let etcd = env::var("KIJABI_PROVE_PROGRAM").is_ok_and(|name| name == "etcd");
     let program = if etcd { ClusterProgram::Etcd } else { ClusterProgram::Kijabi };
-    let clients = setting("KIJABI_PROVE_CLIENTS", CLIENTS) as u32;
-    let (mut rates, mut failures) = (Vec::new(), Vec::new());
-    for seed in first..first + runs {
-        let replace = members >= 3 && seed % 2 == 1;
-        match prove(&Plan { program, replace, clients, ..plan(seed, members, span) }).await {
-            Ok(rate) => rates.push(rate),
-            Err(why) => failures.push(why),
-        }
+    let (runs, mut failures) = (long_runs(program), Vec::new());
+    for (name, seed) in runs.iter().cloned() {
+        let again =
+            format!("KIJABI_PROVE_SCHEDULES={name} KIJABI_PROVE_SEED={seed} KIJABI_PROVE_RUNS=1");
+        println!("== {again}");
+        let members = setting("KIJABI_PROVE_MEMBERS", [3, 5, 3, 5, 3, 1, 3][seed as usize % 7]);
+        let members = members as usize;
+        let mut setup = Setup::new(program, seed);
+        setup.clients = setting("KIJABI_PROVE_CLIENTS", setup.clients.into()) as u32;
+        let result = match name.as_str() {
+            "rapid" => {
+                let clients = setting("KIJABI_PROVE_CLIENTS", CLIENTS) as u32;
+                let replace = members >= 3 && seed % 2 == 1;
+                prove(&Plan { program, replace, clients, ..plan(seed, members, span) }).await
+            }
+            "combined" => prove_schedule(&setup, &Schedule::combined(seed, members, span)).await,
+            "upgrade" => prove_schedule(&setup, &Schedule::upgrade(seed, members)).await,
+            file => prove_schedule(&setup, &read(file)).await,
+        };
+        failures.extend(result.err().map(|why| format!("{why}: {again}")));
     }
-    rates.sort_by(f64::total_cmp);
-    let rate = |at: usize| rates.get(at).copied().unwrap_or_default();
-    println!(
-        "{} passed, {} failed; requests/s: least {:.0}, median {:.0}, most {:.0}",
-        rates.len(),
-        failures.len(),
-        rate(0),
-        rate(rates.len() / 2),
-        rate(rates.len().saturating_sub(1))
+    println!("{} passed, {} failed", runs.len() - failures.len(), failures.len());
+    let command = "cargo test -p kijabi-tests --test it -- many_seeds --ignored --nocapture";
+    assert!(
+        failures.is_empty(),
+        "to run one again, add its settings to `{command}`: {failures:#?}"
     );
-    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -1,0 +1,56 @@
+//! What an operator does through the API: transfers of leadership and changes of members.
+//!
+//! Each function looks at the cluster, makes at most one request to change it, and answers `Some`
+//! once the goal is reached. So it can be repeated after a request of unknown fate.
+
+use std::time::Duration;
+
+use kijabi_proto::etcdserverpb as pb;
+
+use super::traffic::{Shared, answer};
+use crate::etcd::Client;
+
+const CALL_LIMIT: Duration = Duration::from_secs(5);
+
+/// A client of another member, and the entry of `member` in that one's list.
+async fn look_up(shared: &Shared, member: usize) -> Option<(Client, Option<pb::Member>)> {
+    let url = shared.cluster.read().await.peer_url(member);
+    let client = shared.connect((member + 1) % shared.endpoints.len()).await?;
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = answer(CALL_LIMIT, client.cluster().member_list(request)).await?;
+    Some((client, list.members.into_iter().find(|it| it.peer_ur_ls.contains(&url))))
+}
+
+/// Asks for the removal of `member`, and waits at most `limit` for the answer.
+pub(super) async fn remove(shared: &Shared, member: usize, limit: Duration) -> Option<()> {
+    let (client, Some(listed)) = look_up(shared, member).await? else { return Some(()) };
+    let request = pb::MemberRemoveRequest { id: listed.id };
+    answer(limit, client.cluster().member_remove(request)).await.map(drop)
+}
+
+pub(super) async fn add(shared: &Shared, member: usize, is_learner: bool) -> Option<()> {
+    let (client, None) = look_up(shared, member).await? else { return Some(()) };
+    let peer_ur_ls = vec![shared.cluster.read().await.peer_url(member)];
+    let request = pb::MemberAddRequest { peer_ur_ls, is_learner };
+    answer(CALL_LIMIT, client.cluster().member_add(request)).await.map(drop)
+}
+
+pub(super) async fn promote(shared: &Shared, member: usize) -> Option<()> {
+    let (client, listed) = look_up(shared, member).await?;
+    let pb::Member { id, is_learner: true, .. } = listed? else { return Some(()) };
+    let request = pb::MemberPromoteRequest { id };
+    answer(CALL_LIMIT, client.cluster().member_promote(request)).await.map(drop)
+}
+
+pub(super) async fn lead(shared: &Shared, member: usize) -> Option<()> {
+    let (leader, status) = {
+        let cluster = shared.cluster.read().await;
+        (cluster.leader().await?, cluster.status(member).await?)
+    };
+    if leader == member {
+        return Some(());
+    }
+    let request = pb::MoveLeaderRequest { target_id: status.header?.member_id };
+    let client = shared.connect(leader).await?;
+    answer(CALL_LIMIT / 2, client.maintenance().move_leader(request)).await.map(drop)
+}
