@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kijabi_base::limits::ETCD_SNAPSHOT_FILE_BYTES_MAX;
@@ -111,7 +111,7 @@ impl Seen {
                     }
                 }
             }
-            RecordType::State | RecordType::Other => {}
+            RecordType::State | RecordType::Snapshot => {}
         }
         Ok(())
     }
@@ -119,6 +119,16 @@ impl Seen {
 
 /// The members in the newest `*.snap` file, with the index they are of.
 fn newest_snapshot(dir: &Path) -> Result<Option<(u64, BTreeSet<u64>)>, EtcdWalError> {
+    let Some((path, data)) = newest_snapshot_file(dir)? else { return Ok(None) };
+    let broken = |_| EtcdWalError::Corrupt { path, offset: 0, what: "broken snapshot" };
+    let metadata = Snapshot::decode(data).map_err(broken)?.metadata.unwrap_or_default();
+    let members = metadata.conf_state.unwrap_or_default();
+    let all = [members.voters, members.learners, members.voters_outgoing, members.learners_next];
+    Ok(Some((metadata.index, all.into_iter().flatten().collect())))
+}
+
+/// The newest `*.snap` file with its verified content.
+pub(super) fn newest_snapshot_file(dir: &Path) -> Result<Option<(PathBuf, Bytes)>, EtcdWalError> {
     let failed = |source| EtcdWalError::Io { path: dir.to_owned(), source };
     let mut newest = None;
     for entry in std::fs::read_dir(dir).map_err(failed)? {
@@ -138,9 +148,5 @@ fn newest_snapshot(dir: &Path) -> Result<Option<(u64, BTreeSet<u64>)>, EtcdWalEr
     if crc32c::crc32c(&file.data) != file.crc {
         return Err(corrupt("wrong checksum"));
     }
-    let snapshot = Snapshot::decode(file.data).map_err(|_| corrupt("broken snapshot"))?;
-    let metadata = snapshot.metadata.unwrap_or_default();
-    let members = metadata.conf_state.unwrap_or_default();
-    let all = [members.voters, members.learners, members.voters_outgoing, members.learners_next];
-    Ok(Some((metadata.index, all.into_iter().flatten().collect())))
+    Ok(Some((path, file.data)))
 }

@@ -6,6 +6,7 @@
 
 mod membership;
 mod record;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +20,8 @@ use kijabi_proto::etcdstorage::{Entry, HardState};
 use prost::Message as _;
 
 pub use membership::Membership;
-use record::{Record, RecordType, Records};
+use record::{Record, RecordType, Records, SnapshotMark};
+pub use summary::{Position, Summary};
 
 /// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +98,16 @@ impl EtcdWal {
                     let state = HardState::decode(record.data).unwrap_or_default();
                     committed = committed.max(state.commit);
                 }
-                RecordType::Metadata | RecordType::Other => {}
+                RecordType::Snapshot => {
+                    // A later leader's snapshot replaces what an earlier one never committed.
+                    let mark = SnapshotMark::decode(record.data).unwrap_or_default();
+                    if mark.index <= after
+                        && wal.places.last().is_some_and(|it| it.term < mark.term)
+                    {
+                        wal.places.clear();
+                    }
+                }
+                RecordType::Metadata => {}
             }
             Ok(())
         })?;
@@ -143,6 +154,8 @@ impl EtcdWal {
         };
         let entry = Entry::decode(record.data.clone()).map_err(|_| corrupt("broken entry"))?;
         let Some(number) = entry.index.checked_sub(self.first) else {
+            // The database has this entry, but it still replaces all after it.
+            self.places.clear();
             return Ok(());
         };
         if number > self.places.len() as u64 {

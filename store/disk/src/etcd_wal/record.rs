@@ -24,7 +24,16 @@ pub(super) enum RecordType {
     /// Whose log it is.
     Metadata,
     /// Where the member's snapshots are.
-    Other,
+    Snapshot,
+}
+
+/// The data of a [`RecordType::Snapshot`]: the last entry that the snapshot covers.
+#[derive(prost::Message)]
+pub(super) struct SnapshotMark {
+    #[prost(uint64, tag = "1")]
+    pub(super) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) term: u64,
 }
 
 #[derive(Debug)]
@@ -106,7 +115,7 @@ impl<'a> Records<'a> {
                 ENTRY => RecordType::Entry,
                 STATE => RecordType::State,
                 METADATA => RecordType::Metadata,
-                SNAPSHOT => RecordType::Other,
+                SNAPSHOT => RecordType::Snapshot,
                 CRC => continue,
                 _ => return Err(self.corrupt("a record of a kind that is not known here")),
             };

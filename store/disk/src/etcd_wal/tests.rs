@@ -75,6 +75,35 @@ fn entries_that_came_again_count_once() {
 }
 
 #[test]
+fn what_a_later_leader_replaced_is_not_replayed() {
+    let entry = Entry { term: 3, index: 2, ..Entry::default() }.encode_to_vec();
+    let snapshot = SnapshotMark { term: 3, index: 2 }.encode_to_vec();
+    for (kind, replacement) in [(2, entry), (5, snapshot)] {
+        let (dir, mut log) = (tempfile::tempdir().unwrap(), Log::default());
+        for index in 1..=4 {
+            log.entry(index, b"old");
+        }
+        log.record(kind, &replacement);
+        log.record(3, &HardState { term: 7, vote: 1, commit: 2 }.encode_to_vec());
+        log.save(dir.path(), 0);
+        assert_eq!(read(dir.path(), 2).unwrap(), []);
+        let summary = Summary::read(dir.path(), dir.path()).unwrap();
+        assert_eq!((summary.term, summary.last), (7, Position { term: 3, index: 2 }));
+    }
+}
+
+#[test]
+fn a_member_that_never_heard_from_a_leader_is_not_taken_for_a_restored_one() {
+    for (snapshot, is_restored) in [(0, false), (1, true)] {
+        let (dir, mut log) = (tempfile::tempdir().unwrap(), Log::default());
+        log.record(2, &Entry { term: 1, index: 1, ..Entry::default() }.encode_to_vec());
+        log.record(5, &SnapshotMark { term: snapshot, index: snapshot }.encode_to_vec());
+        log.save(dir.path(), 0);
+        assert_eq!(Summary::read(dir.path(), dir.path()).unwrap().is_fresh_restore(), is_restored);
+    }
+}
+
+#[test]
 fn what_was_purged_may_be_missing_but_not_what_is_needed() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = two_files(dir.path());

@@ -1,0 +1,117 @@
+//! How far an etcd member's log has come, and what it holds besides v3 requests.
+
+use std::fmt;
+use std::path::Path;
+
+use bytes::Bytes;
+use kijabi_proto::etcdstorage::entry::Type;
+use kijabi_proto::etcdstorage::{ConfChange, Entry, HardState};
+use prost::Message as _;
+
+use super::membership::newest_snapshot_file;
+use super::record::{Record, RecordType, SnapshotMark};
+use super::{EtcdWalError, open_files, walk};
+
+/// The end of a log. The greater of two is the more up to date, as in a Raft election.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// The term of the last entry.
+    pub term: u64,
+    /// Its index.
+    pub index: u64,
+}
+
+/// What one pass over a log finds.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The highest term that the member has seen, also in elections that nobody won.
+    pub term: u64,
+    /// Where the log ends.
+    pub last: Position,
+    /// The members that entries add or update, as JSON, oldest first.
+    pub members: Vec<Bytes>,
+    /// Whether keys were written through the v2 API. They may have been deleted since.
+    pub has_v2_keys: bool,
+    snapshot: Position,
+}
+
+/// The start of a request of the v2 API.
+#[derive(prost::Message)]
+struct V2Request {
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(string, tag = "3")]
+    path: String,
+}
+
+/// Users' keys are below `/1` in the v2 store; etcd's own are below `/0`.
+const V2_KEYS: &str = "/1/";
+
+impl fmt::Display for Position {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "term {}, index {}", self.term, self.index)
+    }
+}
+
+impl Summary {
+    /// Reads the directories of a member's snapshots and of its log. Nothing is changed.
+    pub fn read(snap_dir: &Path, wal_dir: &Path) -> Result<Self, EtcdWalError> {
+        let files = open_files(wal_dir)?;
+        let mut summary = Self::default();
+        walk(&files, &mut |number, record| {
+            let offset = record.data_offset;
+            summary.note(record).map_err(|_| EtcdWalError::Corrupt {
+                path: files[number].0.clone(),
+                offset,
+                what: "broken record",
+            })
+        })?;
+        // The v3 data does not depend on this file, so damage to it does not stop an import.
+        match newest_snapshot_file(snap_dir) {
+            Ok(Some((_, data))) => {
+                let node = format!("\"Path\":\"{V2_KEYS}");
+                summary.has_v2_keys |= data.windows(node.len()).any(|it| it == node.as_bytes());
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "cannot tell whether etcd has v2 keys"),
+        }
+        Ok(summary)
+    }
+
+    /// Whether `etcdutl snapshot restore` made the log and no leader has added to it. Leaders' terms
+    /// begin at 2, and the first start of an empty cluster writes no snapshot.
+    pub fn is_fresh_restore(&self) -> bool {
+        self.last.term == 1 && self.snapshot == self.last
+    }
+
+    fn note(&mut self, record: Record) -> Result<(), prost::DecodeError> {
+        match record.kind {
+            RecordType::Entry => {
+                let entry = Entry::decode(record.data)?;
+                self.last = Position { term: entry.term, index: entry.index };
+                if entry.r#type() == Type::ConfChange {
+                    self.members.push(ConfChange::decode(entry.data)?.context);
+                } else if let Ok(V2Request { method, path }) = V2Request::decode(entry.data) {
+                    self.has_v2_keys |=
+                        matches!(method.as_str(), "PUT" | "POST") && path.starts_with(V2_KEYS);
+                }
+            }
+            RecordType::Snapshot => {
+                let SnapshotMark { index, term } = SnapshotMark::decode(record.data)?;
+                self.snapshot = Position { term, index };
+            }
+            RecordType::State => {
+                let state = HardState::decode(record.data)?;
+                self.term = self.term.max(state.term);
+                // A leader's snapshot replaces the log, once its index is recorded as committed.
+                let Position { term, index } = self.snapshot;
+                if index <= state.commit && (index > self.last.index || term > self.last.term) {
+                    self.last = self.snapshot;
+                }
+            }
+            RecordType::Metadata => {}
+        }
+        Ok(())
+    }
+}
