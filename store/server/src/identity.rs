@@ -91,6 +91,11 @@ pub(crate) fn of_first_member(config: &Config) -> Identity {
     Identity { cluster_id: cluster_id(ids), member_id: member_id(own, token), joined: false }
 }
 
+/// The id of a cluster that etcd's tools restored as `cluster_id`, with data of this fingerprint.
+pub(crate) fn restored_cluster_id(cluster_id: u64, fingerprint: &str) -> u64 {
+    first_bytes_of_sha1(&[&cluster_id.to_be_bytes(), fingerprint.as_bytes()])
+}
+
 /// The id that etcd gives a member added at this time: the token is empty then.
 pub(crate) fn later_member_id(peer_urls: &[String], unix_seconds: u64) -> u64 {
     member_id(peer_urls, &unix_seconds.to_string())

@@ -326,25 +326,6 @@ async fn etcd_is_replaced_by_a_start_on_its_folder_however_often_that_is_cut_off
     assert_eq!(users(&member.endpoint()), known);
 }
 
-/// The flags of three members that know each other.
-fn flags_of_three(folder: &Path) -> Vec<(String, String)> {
-    let url = || format!("http://127.0.0.1:{}", free_port());
-    let peers: Vec<String> = (0..3).map(|_| url()).collect();
-    let cluster: Vec<String> =
-        peers.iter().enumerate().map(|(at, url)| format!("m{at}={url}")).collect();
-    let member = |(at, peer): (usize, &String)| {
-        let (client, data) = (url(), folder.join(format!("m{at}")));
-        let flags = format!(
-            "--name m{at} --data-dir {} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
-             --listen-client-urls {client} --advertise-client-urls {client} --initial-cluster {}",
-            data.display(),
-            cluster.join(",")
-        );
-        (flags, client)
-    };
-    peers.iter().enumerate().map(member).collect()
-}
-
 fn wait_until_ready(programs: &[Program]) {
     poll::eventually("the members serve", Duration::from_secs(60), || {
         let silent = programs.iter().map(Program::output);
@@ -352,57 +333,4 @@ fn wait_until_ready(programs: &[Program]) {
             silent.filter(|log| !log.contains("ready to serve client requests")).collect();
         if silent.is_empty() { Ok(()) } else { Err(silent.join("\n---\n")) }
     });
-}
-
-/// One of several is not taken over, and what it says instead works as it stands.
-#[tokio::test(flavor = "multi_thread")]
-async fn three_members_of_etcd_are_replaced_by_the_commands_that_a_start_names() {
-    let folder = tempfile::tempdir().unwrap();
-    let members = flags_of_three(folder.path());
-    let run_all = |whose: &str, command: &dyn Fn(&str) -> Command| -> Vec<Program> {
-        let start = |(at, (flags, _)): (usize, &(String, String))| {
-            Program::start(&mut command(flags), &folder.path().join(format!("{whose}{at}")))
-        };
-        let programs = members.iter().enumerate().map(start).collect::<Vec<_>>();
-        wait_until_ready(&programs);
-        programs
-    };
-    let theirs = run_all("etcd", &|flags| {
-        let mut command = Command::new("etcd");
-        command.args(flags.split_whitespace());
-        command
-    });
-    let endpoint = &members[0].1;
-    succeed(&mut etcdctl(&format!("--endpoints {endpoint} put k from-etcd")));
-    let saved = folder.path().join("saved");
-    succeed(&mut etcdctl(&format!("--endpoints {endpoint} snapshot save {}", saved.display())));
-    drop(theirs);
-
-    // Alone, if that is what is wanted.
-    let (alone, lone) = (folder.path().join("alone"), flags_of_three(folder.path()).remove(1));
-    succeed(Command::new("cp").arg("-r").arg(folder.path().join("m1")).arg(&alone));
-    let flags = lone.0.replace(folder.path().join("m1").to_str().unwrap(), alone.to_str().unwrap());
-    let forced = &mut ours(&format!("store {flags} --force-new-cluster"));
-    let forced = Program::start(forced, &folder.path().join("forced"));
-    wait_until_ready(std::slice::from_ref(&forced));
-    let got = succeed(&mut etcdctl(&format!("--endpoints {} get k", lone.1)));
-    assert_eq!(got, "k\nfrom-etcd\n");
-    drop(forced);
-
-    for (flags, _) in &members {
-        let output = run(&mut ours(&format!("store {flags}")));
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        let last = said.lines().next_back().unwrap();
-        assert!(last.contains("one of 3 members of an etcd cluster"), "{said}");
-        let (_, commands) = last.split_once("on each run: ").unwrap();
-        let commands = commands.replace("FILE", saved.to_str().unwrap());
-        let commands = commands.replace("kijabi backup", &format!("{} backup", kijabi().display()));
-        succeed(Command::new("sh").args(["-ec", &commands]));
-    }
-    let _ours = run_all("ours", &|flags| ours(&format!("store {flags}")));
-    for (_, endpoint) in &members {
-        let got = succeed(&mut etcdctl(&format!("--endpoints {endpoint} get k")));
-        assert_eq!(got, "k\nfrom-etcd\n");
-    }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use kijabi_base::limits::IMPORT_BATCH_BYTES;
 use kijabi_disk::bbolt::VisitPair;
-use kijabi_disk::etcd_wal::EtcdWal;
+use kijabi_disk::etcd_wal::{EtcdWal, Membership, Summary};
 use kijabi_disk::state::State;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Taking};
 use kijabi_machine::state::{StateBatch, StateOp};
@@ -24,7 +24,7 @@ use super::{BackupError, HashCheck, SnapshotFile, replay};
 pub struct Source {
     file: SnapshotFile,
     /// The log of a member's data folder.
-    wal: Option<PathBuf>,
+    wal: Option<(PathBuf, Summary)>,
     /// Keeps the member whose folder it is from starting.
     _lock: Option<std::fs::File>,
 }
@@ -69,7 +69,8 @@ impl Import {
         let lock = lock(&database)?;
         let file = SnapshotFile::open(&database, HashCheck::Skipped)?;
         let wal = self.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        Ok(Source { file, wal: Some(wal), _lock: Some(lock) })
+        let summary = Summary::read(&member.join("snap"), &wal)?;
+        Ok(Source { file, wal: Some((wal, summary)), _lock: Some(lock) })
     }
 }
 
@@ -92,6 +93,19 @@ impl Source {
     /// The database.
     pub fn path(&self) -> &Path {
         self.file.path()
+    }
+
+    /// What the log of a data directory says; a snapshot file has none.
+    pub(super) fn log(&self) -> Option<&Summary> {
+        self.wal.as_ref().map(|(_, summary)| summary)
+    }
+
+    /// Whose data directory it is.
+    pub(super) fn membership(&self) -> Result<Membership, BackupError> {
+        let (Some(snap_dir), Some((wal_dir, _))) = (self.path().parent(), &self.wal) else {
+            return Err(BackupError::NoMember(self.path().to_owned()));
+        };
+        Ok(Membership::read(snap_dir, wal_dir)?)
     }
 
     /// Visits the rows of a bucket of the database until `visit` breaks.
@@ -124,9 +138,14 @@ pub(super) fn fill(state: &Arc<State>, source: &Source) -> Result<Filled, Backup
     }
     taking.finish(&mut batch);
     state.write(&batch)?;
-    let Some(wal) = &source.wal else {
+    let Some((wal, summary)) = &source.wal else {
         return Ok(Filled { taking, replayed: 0, torn: None });
     };
+    if summary.has_v2_keys {
+        tracing::warn!(
+            "keys written through etcd's v2 API are left behind in etcd's files: only v3 is served"
+        );
+    }
     if taking.consistent_index == 0 && taking.rows > 0 {
         let what = "it does not say which entry of the log it is at".to_owned();
         return Err(BackupError::rows(source.path())(ExchangeError::Unknown(what)));

@@ -8,6 +8,7 @@
 mod client;
 mod export;
 mod import;
+mod in_place;
 mod offline;
 mod replay;
 mod replay_auth;

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::import::{Filled, fill};
 use super::snapshot_file::hex;
-use super::{BackupError, Source};
+use super::{BackupError, Source, in_place, takeover};
 use crate::config::{self, Config, Parsed};
 use crate::consensus::{Peer, seed};
 use crate::identity::{self, Identity};
@@ -37,7 +37,8 @@ pub struct NewMember {
     pub initial_cluster_token: String,
     /// Its URLs for other members, separated by commas.
     pub initial_advertise_peer_urls: String,
-    /// Where to make it; a folder that is missing or empty.
+    /// Where to make it; a directory that is missing or empty, or that of a stopped etcd member of
+    /// the source's cluster.
     pub data_dir: PathBuf,
     /// Where its Raft log goes, if not into the data folder.
     pub wal_dir: Option<PathBuf>,
@@ -75,7 +76,12 @@ pub(crate) const PLACE: &str = "member";
 pub(super) struct Founders {
     pub(super) identity: Identity,
     pub(super) members: BTreeMap<u64, Peer>,
+    /// The term of the first entry, equal on all members. Leaders' terms are higher.
+    pub(super) term: u64,
 }
+
+/// A higher term is damage, and would leave no room for elections.
+const TERM_MAX: u64 = 1 << 62;
 
 /// How revisions go on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,7 +98,7 @@ impl NewMember {
         let config = self.config()?;
         let existed = self.data_dir.exists();
         if existed && !is_free(&self.data_dir) {
-            return Err(BackupError::DataDirTaken(self.data_dir.clone()));
+            return self.replace_etcd(config, source);
         }
         if let Some(wal_dir) = self.wal_dir.as_ref().filter(|dir| dir.exists()) {
             return Err(BackupError::WalDirTaken(wal_dir.clone()));
@@ -140,11 +146,23 @@ impl NewMember {
         }
     }
 
+    /// Makes the member where one of etcd is, whose files are kept as at a takeover.
+    fn replace_etcd(&self, config: Config, source: &Source) -> Result<Restored, BackupError> {
+        let config =
+            Config { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone(), ..config };
+        let _stopped = in_place::admit(&config, source)?;
+        let _locked = DataDir::open(&self.data_dir)?;
+        let founders = |state: &State, term| self.founders(config.clone(), state, term);
+        takeover::replace(&config, source, self.raise(), founders)
+    }
+
     fn make_in(&self, config: Config, source: &Source) -> Result<Restored, BackupError> {
         let staging = self.data_dir.join(STAGING);
         let wal_dir = self.wal_dir.clone().unwrap_or_else(|| staging.join("wal"));
         let raise = self.raise();
-        let made = build(&staging, &wal_dir, source, raise, |state| self.founders(config, state))?;
+        let made = build(&staging, &wal_dir, source, raise, |state, term| {
+            self.founders(config, state, term)
+        })?;
         let place = self.data_dir.join(PLACE);
         std::fs::rename(&staging, &place).map_err(BackupError::io(&place))?;
         RealVfs.sync_dir(&self.data_dir).map_err(BackupError::io(&self.data_dir))?;
@@ -158,22 +176,28 @@ impl NewMember {
     /// The first members and this one's identity.
     // Differs from etcd: the ids follow from the content too, so that members made from different
     // backups, or with a different revision, never take each other for one cluster.
-    fn founders(&self, mut config: Config, state: &State) -> Result<Founders, BackupError> {
-        let fingerprint = fingerprint(state, self.raise())?;
+    fn founders(
+        &self,
+        mut config: Config,
+        state: &State,
+        term: u64,
+    ) -> Result<Founders, BackupError> {
+        let fingerprint = fingerprint(state, self.raise(), term, config.initial_members().len())?;
         config.initial_cluster_token = format!("{}\n{fingerprint}", config.initial_cluster_token);
         let members = identity::first_members(&config);
         config.check_bootstrap().map_err(BackupError::Settings)?;
-        Ok(Founders { identity: identity::of_first_member(&config), members })
+        Ok(Founders { identity: identity::of_first_member(&config), members, term })
     }
 }
 
-/// Makes the folder of a member in `staging`, durable when this returns.
+/// Makes the folder of a member in `staging`, durable when this returns. `founders` gets the
+/// imported state and the term of its last entry.
 pub(super) fn build(
     staging: &Path,
     wal_dir: &Path,
     source: &Source,
     raise: Raise,
-    founders: impl FnOnce(&State) -> Result<Founders, BackupError>,
+    founders: impl FnOnce(&State, u64) -> Result<Founders, BackupError>,
 ) -> Result<Restored, BackupError> {
     let (_home, state) = StateHome::open(&staging.join("snap"))?;
     let state = Arc::new(state);
@@ -181,14 +205,19 @@ pub(super) fn build(
     if filled.replayed == 0 {
         check_copy(&state, &filled, source)?;
     }
-    let Founders { identity, members } = founders(&state)?;
+    let term = source.log().map_or(filled.taking.term, |log| log.last.term).max(1);
+    let Founders { identity, members, term } = founders(&state, term)?;
+    if term > TERM_MAX {
+        let what = format!("{}: impossible Raft term {term}", source.path().display());
+        return Err(BackupError::Settings(what));
+    }
     let saved = identity::save(staging, identity);
     saved.map_err(|error| BackupError::Settings(error.to_string()))?;
-    let (revision, compacted) = plant(&state, &members, raise)?;
+    let (revision, compacted) = plant(&state, &members, term, raise)?;
     state.flush()?;
     drop(state);
     let wal = Wal::open(Arc::new(RealVfs), wal_dir, WalOptions::default())?;
-    seed::records(&wal, identity.member_id).map_err(BackupError::io(wal_dir))?;
+    seed::records(&wal, identity.member_id, term).map_err(BackupError::io(wal_dir))?;
     wal.close();
     for dir in [staging.join("snap").as_path(), staging] {
         RealVfs.sync_dir(dir).map_err(BackupError::io(dir))?;
@@ -204,8 +233,19 @@ pub(super) fn build(
     })
 }
 
-/// A digest of everything that the new cluster begins with.
-fn fingerprint(state: &State, raise: Raise) -> Result<String, BackupError> {
+/// A digest of everything that the new cluster begins with, from which its id follows.
+///
+/// Clients such as Patroni shun a cluster whose term falls under one id. A member alone need not
+/// agree with any other, so its id is new even if the same data is restored again.
+pub(super) fn fingerprint(
+    state: &State,
+    raise: Raise,
+    term: u64,
+    members: usize,
+) -> Result<String, BackupError> {
+    if members == 1 {
+        return Ok(kijabi_base::rng::positive_i64().to_string());
+    }
     let mut hash = Sha256::new();
     let view = state.view();
     for table in Table::ALL {
@@ -217,6 +257,7 @@ fn fingerprint(state: &State, raise: Raise) -> Result<String, BackupError> {
             ControlFlow::Continue(())
         })?;
     }
+    hash.update(term.to_le_bytes());
     hash.update(raise.bump_revision.to_le_bytes());
     hash.update([u8::from(raise.mark_compacted)]);
     Ok(hex(&hash.finalize()[..16]))
@@ -226,6 +267,7 @@ fn fingerprint(state: &State, raise: Raise) -> Result<String, BackupError> {
 fn plant(
     state: &Arc<State>,
     members: &BTreeMap<u64, Peer>,
+    term: u64,
     raise: Raise,
 ) -> Result<(i64, i64), BackupError> {
     let first: Vec<FirstMember> = members
@@ -239,8 +281,8 @@ fn plant(
     let mut machine = Machine::open(Arc::clone(state) as _, Settings::default())?;
     let begin = Seed {
         members: &first,
-        log_index: seed::FIRST_ENTRY.index,
-        log_term: seed::FIRST_ENTRY.term,
+        log_index: seed::first_entry(term).index,
+        log_term: term,
         bump_revision: raise.bump_revision.cast_signed(),
         mark_compacted: raise.mark_compacted,
     };
@@ -249,7 +291,7 @@ fn plant(
         .plant(&mut machine, &mut batch)
         .ok_or_else(|| BackupError::Settings("--bump-revision is too large".into()))?;
     let compacted = machine.compacted_revision();
-    seed::rows(members, &mut batch).map_err(BackupError::io(state.path()))?;
+    seed::rows(members, term, &mut batch).map_err(BackupError::io(state.path()))?;
     state.write(&batch)?;
     Ok((revision, if raise.mark_compacted { revision } else { compacted }))
 }

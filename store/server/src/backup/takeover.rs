@@ -1,4 +1,4 @@
-//! Taking over the data of an etcd member that ran alone, when a member starts with its flags.
+//! Taking over the data of an etcd member that ran alone or was just restored, at a start on it.
 //!
 //! Owns: for whom that is right, and the steps. Must not know: what else there may be in a data
 //! folder (`member/folder.rs`). A newcomer's trap: etcd's folder `member` keeps its name until ours
@@ -10,16 +10,17 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
-use kijabi_disk::etcd_wal::{self, Membership};
+use kijabi_disk::etcd_wal::{self, Membership, Summary};
+use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal;
 use kijabi_machine::exchange::Bucket;
 
-use super::restore::{Founders, PLACE, Raise, STAGING, build};
-use super::{BackupError, HashCheck, Import, Source};
+use super::restore::{Founders, PLACE, Raise, STAGING, build, fingerprint};
+use super::{BackupError, HashCheck, Import, Restored, Source, in_place};
 use crate::config::Config;
 use crate::consensus::Peer;
-use crate::identity::Identity;
+use crate::identity::{self, Identity};
 
 /// What etcd's folder `member` is called afterwards; a number follows if that is taken.
 pub(crate) const KEPT: &str = "member.etcd";
@@ -35,10 +36,9 @@ pub(crate) enum TakeoverError {
         /// Why.
         why: BackupError,
     },
-    /// The others have logs of their own, and only etcd could tell which entries count.
+    /// The others have logs of their own, which may be ahead of this one.
     #[error(
-        "{} has the data of one of {members} members of an etcd cluster, and they cannot be taken over one by one: \
-         save a snapshot (etcdctl snapshot save FILE), stop all of them, and on each run: {commands}",
+        "{} has the data of one of {members} members of an etcd cluster, and they cannot be taken over one by one. {steps}",
         dir.display()
     )]
     Cluster {
@@ -46,8 +46,8 @@ pub(crate) enum TakeoverError {
         dir: PathBuf,
         /// How many they are.
         members: usize,
-        /// What makes a member here out of the snapshot.
-        commands: String,
+        /// What to do instead.
+        steps: String,
     },
     /// It has no cluster any more.
     #[error(
@@ -66,8 +66,14 @@ struct Row {
     peer_urls: Option<Vec<String>>,
 }
 
-/// Makes a member of ours out of the etcd member in the data folder, with the same ids, and puts
-/// it in its place. etcd's files are moved aside as they are.
+impl Row {
+    fn parse(json: &[u8]) -> Option<(u64, Peer)> {
+        let Self { id, name, peer_urls } = serde_json::from_slice(json).ok()?;
+        Some((id, Peer { name, peer_urls: peer_urls?, learner: false }))
+    }
+}
+
+/// Makes a member of ours out of the etcd member in the data directory, in its place.
 // Differs from etcd: a member of several is refused. Each of them has a log of its own, and members
 // of etcd and of Kijabi do not speak to each other.
 pub(crate) fn take_over(config: &Config) -> Result<(), TakeoverError> {
@@ -76,29 +82,58 @@ pub(crate) fn take_over(config: &Config) -> Result<(), TakeoverError> {
     let import =
         Import { path: dir.clone(), wal_dir: config.wal_dir.clone(), check: HashCheck::Skipped };
     let source = import.open().map_err(failed)?;
-    let member = dir.join(PLACE);
-    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let was = Membership::read(&member.join("snap"), &wal_dir);
-    let was = was.map_err(|error| failed(error.into()))?;
-    let rows = rows(&source).map_err(failed)?;
+    let was = source.membership().map_err(failed)?;
+    let log = source.log().cloned().unwrap_or_default();
+    let mut members = members(&source, &was, &log).map_err(failed)?;
     // Whoever forces a new cluster wants this member's data and no other's.
-    if !config.force_new_cluster {
-        check_alone(config, &was, &rows)?;
+    if config.force_new_cluster || was.cluster.iter().eq([&was.member_id]) {
+        let own = members.remove(&was.member_id).map(|peer| peer.peer_urls);
+        let peer_urls = own.unwrap_or_else(|| config.initial_advertise_peer_urls.clone());
+        let peer = Peer { name: config.name.clone(), peer_urls, learner: false };
+        members = BTreeMap::from([(was.member_id, peer)]);
+    } else if !was.cluster.contains(&was.member_id) {
+        return Err(TakeoverError::Removed(dir.display().to_string()));
+    } else if !log.is_fresh_restore() || members.len() != was.cluster.len() {
+        let steps = in_place::steps(config, log.last, &members);
+        return Err(TakeoverError::Cluster { dir: dir.clone(), members: was.cluster.len(), steps });
     }
     tracing::info!(data_dir = %dir.display(), "taking over the data of an etcd member");
-    let made = clear(config).and_then(|()| make(config, &source, &was, &rows));
-    let made = made.map_err(|why| {
-        // What cannot be removed is a leftover that the next try removes.
-        let _ = clear(config);
-        failed(why)
-    })?;
-    let kept = dir.join(kept_names().find(|name| !dir.join(name).exists()).unwrap_or_default());
-    let moved = std::fs::rename(&member, &kept).and_then(|()| RealVfs.sync_dir(dir));
-    let moved = moved.and_then(|()| place(config));
-    moved.map_err(|error| failed(BackupError::io(&member)(error)))?;
+    let founders = |state: &State, term: u64| {
+        // etcd's restore forgets the term, and gives one id to members with different data.
+        let (cluster_id, term) = if log.is_fresh_restore() {
+            let data = fingerprint(state, Raise::default(), term, members.len())?;
+            (identity::restored_cluster_id(was.cluster_id, &data), term)
+        } else {
+            (was.cluster_id, term.max(log.term))
+        };
+        let identity = Identity { cluster_id, member_id: was.member_id, joined: false };
+        Ok(Founders { identity, members, term })
+    };
+    let made = replace(config, &source, Raise::default(), founders).map_err(failed)?;
     if let Some(torn) = &made.torn {
         tracing::warn!(at = torn, "etcd's WAL ends with a partial record, as after a crash");
     }
+    Ok(())
+}
+
+/// Builds a member from `source` and swaps it for etcd's, whose files are moved aside as they are.
+pub(super) fn replace(
+    config: &Config,
+    source: &Source,
+    raise: Raise,
+    founders: impl FnOnce(&State, u64) -> Result<Founders, BackupError>,
+) -> Result<Restored, BackupError> {
+    let dir = &config.data_dir;
+    let (member, staging) = (dir.join(PLACE), dir.join(STAGING));
+    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| staging.join("wal"));
+    clear(config)?;
+    let made = build(&staging, &wal_dir, source, raise, founders).inspect_err(|_| {
+        // What cannot be removed is a leftover that the next try removes.
+        let _ = clear(config);
+    })?;
+    let kept = dir.join(kept_names().find(|name| !dir.join(name).exists()).unwrap_or_default());
+    let moved = std::fs::rename(&member, &kept).and_then(|()| RealVfs.sync_dir(dir));
+    moved.and_then(|()| place(config)).map_err(BackupError::io(&member))?;
     tracing::info!(
         revision = made.revision,
         rows = made.rows,
@@ -106,7 +141,7 @@ pub(crate) fn take_over(config: &Config) -> Result<(), TakeoverError> {
         etcd_files = %kept.display(),
         "took over the data of an etcd member; etcd's own files are kept as they were"
     );
-    Ok(())
+    Ok(made)
 }
 
 /// Gives a folder that is whole its place. Doing it again does no harm.
@@ -132,69 +167,27 @@ fn kept_names() -> impl Iterator<Item = String> {
     std::iter::once(KEPT.to_owned()).chain((2..).map(|number: u32| format!("{KEPT}.{number}")))
 }
 
-fn make(
-    config: &Config,
+/// The members of the cluster. The log has their latest URLs; the database has those whose entries
+/// are purged, and the names of those that were added later.
+fn members(
     source: &Source,
     was: &Membership,
-    rows: &BTreeMap<u64, Row>,
-) -> Result<super::Restored, BackupError> {
-    let staging = config.data_dir.join(STAGING);
-    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| staging.join("wal"));
-    let described = was.described.as_ref();
-    let described = described.and_then(|json| serde_json::from_slice::<Row>(json).ok());
-    let peer_urls = described
-        .and_then(|row| row.peer_urls)
-        .or_else(|| rows.get(&was.member_id)?.peer_urls.clone())
-        .unwrap_or_else(|| config.initial_advertise_peer_urls.clone());
-    let peer = Peer { name: config.name.clone(), peer_urls, learner: false };
-    let identity = Identity { cluster_id: was.cluster_id, member_id: was.member_id, joined: false };
-    let members = BTreeMap::from([(was.member_id, peer)]);
-    build(&staging, &wal_dir, source, Raise::default(), |_| Ok(Founders { identity, members }))
-}
-
-/// The members that etcd's database knows by name.
-fn rows(source: &Source) -> Result<BTreeMap<u64, Row>, BackupError> {
-    let mut rows = BTreeMap::new();
+    log: &Summary,
+) -> Result<BTreeMap<u64, Peer>, BackupError> {
+    let mut members: BTreeMap<u64, Peer> = BTreeMap::new();
     source.scan(Bucket::Members, &mut |_, value| {
-        if let Ok(row) = serde_json::from_slice::<Row>(value) {
-            rows.insert(row.id, row);
-        }
+        members.extend(Row::parse(value));
         ControlFlow::Continue(())
     })?;
-    Ok(rows)
-}
-
-fn check_alone(
-    config: &Config,
-    was: &Membership,
-    rows: &BTreeMap<u64, Row>,
-) -> Result<(), TakeoverError> {
-    let dir = &config.data_dir;
-    if !was.cluster.contains(&was.member_id) {
-        return Err(TakeoverError::Removed(dir.display().to_string()));
+    for (id, logged) in log.members.iter().filter_map(|json| Row::parse(json)) {
+        let peer = members.entry(id).or_default();
+        peer.peer_urls = logged.peer_urls;
+        if peer.name.is_empty() {
+            peer.name = logged.name;
+        }
     }
-    if was.cluster.len() == 1 {
-        return Ok(());
-    }
-    let mut first = Vec::new();
-    for row in rows.values().filter(|row| was.cluster.contains(&row.id)) {
-        let urls = row.peer_urls.iter().flatten();
-        first.extend(urls.map(|url| format!("{}={url}", row.name)));
-    }
-    let folders = [Some(dir), config.wal_dir.as_ref()].into_iter().flatten();
-    let mut commands: Vec<String> =
-        folders.map(|path| format!("mv {0} {0}.etcd", path.display())).collect();
-    let wal_dir = config.wal_dir.as_ref();
-    let wal_dir = wal_dir.map(|path| format!(" --wal-dir {}", path.display())).unwrap_or_default();
-    commands.push(format!(
-        "kijabi backup restore FILE --data-dir {}{wal_dir} --name {} --initial-advertise-peer-urls {} --initial-cluster {}",
-        dir.display(),
-        config.name,
-        config.initial_advertise_peer_urls.join(","),
-        first.join(",")
-    ));
-    let (members, commands) = (was.cluster.len(), commands.join(" && "));
-    Err(TakeoverError::Cluster { dir: dir.clone(), members, commands })
+    members.retain(|id, _| was.cluster.contains(id));
+    Ok(members)
 }
 
 /// Removes what a start that was cut off has left: the folder that is not whole, and before it what

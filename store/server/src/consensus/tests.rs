@@ -77,7 +77,7 @@ async fn an_applied_index_without_its_state_is_noticed() {
     use openraft::storage::RaftStateMachine as _;
     let (_dir, _log, mut applier) = Builder.build().await.unwrap();
     let mut batch = kijabi_machine::state::StateBatch::default();
-    seed::rows(&BTreeMap::from([(1, Peer::default())]), &mut batch).unwrap();
+    seed::rows(&BTreeMap::from([(1, Peer::default())]), 1, &mut batch).unwrap();
     applier.state().write(&batch).unwrap();
     let _ = applier.applied_state().await;
 }
