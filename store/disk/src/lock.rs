@@ -48,7 +48,7 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let failed = |source| DataDirError::Io { path: path.to_owned(), source };
         RealVfs.create_dir(path).map_err(failed)?;
-        check_private(path)?;
+        warn_if_exposed(path)?;
         // Reading is tried first so that an unreadable folder is told from a locked one.
         std::fs::read_dir(path).map_err(failed)?;
         let lock = OpenOptions::new()
@@ -56,6 +56,8 @@ impl DataDir {
             .create(true)
             .truncate(false)
             .mode(0o600)
+            // Others may be able to put a link here.
+            .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
             .open(path.join("LOCK"))
             .map_err(failed)?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -75,6 +77,17 @@ impl Drop for DataDir {
     /// Closing is not enough: a child that another thread is starting has the file open until its exec.
     fn drop(&mut self) {
         let _ = flock(&self.lock, FlockOperation::Unlock);
+    }
+}
+
+/// Warns of a directory that others may write, as etcd does: the root of a volume often is one.
+pub fn warn_if_exposed(path: &Path) -> Result<(), DataDirError> {
+    match check_private(path) {
+        Err(error @ DataDirError::Exposed { .. }) => {
+            tracing::warn!(%error, "check file permission");
+            Ok(())
+        }
+        other => other,
     }
 }
 
@@ -130,11 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_others_may_write_is_refused() {
+    fn a_directory_that_others_may_write_is_used_but_a_link_in_it_is_not() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("open");
         std::fs::create_dir(&path).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
-        assert!(matches!(DataDir::open(&path), Err(DataDirError::Exposed { mode: 0o777, .. })));
+        assert!(matches!(check_private(&path), Err(DataDirError::Exposed { mode: 0o777, .. })));
+        DataDir::open(&path).unwrap();
+        let elsewhere = parent.path().join("elsewhere");
+        std::fs::remove_file(path.join("LOCK")).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, path.join("LOCK")).unwrap();
+        assert!(DataDir::open(&path).is_err() && !elsewhere.exists());
     }
 }

@@ -4,6 +4,7 @@ import base64
 import os
 import subprocess
 from collections.abc import Sequence
+from typing import Any
 
 import requests
 
@@ -44,7 +45,7 @@ class Member:
         with self.log.open("w") as log:
             self.process = self.servers.spawn(*program, *self.flags(), *flags, stderr=log)
 
-    def call(self, path: str, timeout: float = 10, **body: object) -> dict:
+    def call(self, path: str, timeout: float = 10, **body: Any) -> dict:
         if self.process.poll() is not None:
             raise RuntimeError(self.log.read_text())
         answer = self.http.post(f"{self.url}/v3/{path}", json=body, timeout=timeout)

@@ -13,7 +13,7 @@ use kijabi_proto::command::MembersResponse;
 use kijabi_proto::etcdserverpb as pb;
 
 use super::remote::Remote;
-use crate::config::Config;
+use crate::config::{Config, resolve};
 use crate::identity::{self, Identity, IdentityError};
 use crate::repair::{Files, Record};
 
@@ -33,7 +33,7 @@ pub(crate) async fn establish(
     if let Some(identity) = identity::load(dir)? {
         return Ok(identity);
     }
-    config.check_bootstrap().map_err(wrong)?;
+    resolve::check_bootstrap(config).await.map_err(wrong)?;
     let identity = if config.initial_cluster_existing {
         join(config, remote).await?
     } else {
@@ -47,9 +47,11 @@ pub(crate) async fn establish(
 
 /// Finds out who this member is in the cluster it was added to.
 async fn join(config: &Config, remote: &Remote) -> Result<Identity, IdentityError> {
-    let local = config.initial_members();
-    let own = local.get(&config.name).cloned().unwrap_or_default();
+    let mut local = config.initial_members();
     let existing = ask(&others(&local, &config.name), remote).await?;
+    let known: Vec<String> = existing.members.iter().flat_map(|it| it.peer_ur_ls.clone()).collect();
+    resolve::respell(&mut local, &known).await.map_err(wrong)?;
+    let own = local.get(&config.name).cloned().unwrap_or_default();
     let member_id = find(&local, &own, &existing)?;
     let learners = existing.members.iter().filter(|member| member.is_learner).count();
     if learners > config.max_learners {
@@ -117,7 +119,6 @@ async fn ask(urls: &[String], remote: &Remote) -> Result<MembersResponse, Identi
 }
 
 /// Matches the members by their URLs, and returns the id of the one with `own`.
-// Differs from etcd: URLs must be written alike; host names are not resolved to compare them.
 fn find(
     local: &BTreeMap<String, Vec<String>>,
     own: &[String],

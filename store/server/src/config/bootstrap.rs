@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Config;
+use super::resolve::spelling;
 use super::values::parse_urls;
 
 /// The first members by name, each with its sorted peer URLs.
@@ -69,13 +70,11 @@ fn shown(members: &BTreeMap<String, Vec<String>>) -> String {
 }
 
 /// Compares what this member advertises with what the cluster expects of it.
-// Differs from etcd: names are compared as they are written and never resolved, so the same address
-// under two names is an error here.
 fn advertised(config: &Config, own: &[String]) -> Result<(), String> {
     let advertised = &config.initial_advertise_peer_urls;
     let missing: Vec<String> = own
         .iter()
-        .filter(|url| !advertised.contains(url))
+        .filter(|url| spelling(url, advertised).is_none())
         .map(|url| format!("{}={url}", config.name))
         .collect();
     if !missing.is_empty() {
@@ -86,7 +85,7 @@ fn advertised(config: &Config, own: &[String]) -> Result<(), String> {
         ));
     }
     let extra: Vec<&str> =
-        advertised.iter().filter(|url| !own.contains(url)).map(String::as_str).collect();
+        advertised.iter().filter(|url| spelling(url, own).is_none()).map(String::as_str).collect();
     if extra.is_empty() {
         return Ok(());
     }

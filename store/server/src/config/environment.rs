@@ -38,9 +38,10 @@ pub(super) fn apply(env: &BTreeMap<String, String>, draft: &mut Draft) -> Result
             continue;
         }
         if kind(&flag).is_none() || variable(&flag) != *name {
+            // Differs from etcd: the value is not logged. It may be a secret, as `ETCD_ROOT_PASSWORD` is.
             draft.notice(
                 Notice::warning("unrecognized environment variable")
-                    .with("environment-variable", format!("{name}={value}")),
+                    .with("environment-variable", name),
             );
             continue;
         }

@@ -12,6 +12,7 @@ mod flags;
 mod gates;
 mod help;
 mod host;
+pub(crate) mod resolve;
 mod settings;
 pub(crate) mod suites;
 mod table;

@@ -60,7 +60,7 @@ fn variables_are_read_and_may_not_contradict_flags() {
         .filter(|n| n.message == "unrecognized environment variable")
         .collect();
     assert_eq!(odd.len(), 1);
-    assert_eq!(odd[0].fields, [("environment-variable", "ETCD_NONSENSE=1".to_owned())]);
+    assert_eq!(odd[0].fields, [("environment-variable", "ETCD_NONSENSE".to_owned())]);
     for value in ["a", ""] {
         let error = run(&["--name=a"], &[("ETCD_NAME", value)]).unwrap_err();
         assert!(

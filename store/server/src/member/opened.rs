@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kijabi_base::clock::{self, Instant};
-use kijabi_disk::lock::{DataDir, check_private};
+use kijabi_disk::lock::{DataDir, warn_if_exposed};
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
@@ -70,7 +70,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let files = Files::of(&config);
     let local = connect::local_address(&config);
     lines::starting(&config, files.member.exists(), local);
-    check_private(&files.wal)?;
+    warn_if_exposed(&files.wal)?;
     folder::prepare(&config)?;
     folder::check_known(&files)?;
     RealVfs.create_dir(&files.member)?;

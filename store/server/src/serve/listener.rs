@@ -4,7 +4,7 @@
 //! newcomer's trap: `localhost` is two addresses; like etcd, only one is used, the IPv4 one.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -95,16 +95,30 @@ async fn bind_tcp(address: &str, options: SocketOptions) -> io::Result<Listening
     let mut found: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     let Some(address) = found.first() else { return Err(io::ErrorKind::AddrNotAvailable.into()) };
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let (socket, local) = socket_for(*address)?;
     // Go always does this on Linux, whatever --socket-reuse-address says.
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(options.reuse_port)?;
     // Connections inherit it.
     socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    socket.bind(*address)?;
+    socket.bind(local)?;
     let listener = socket.listen(BACKLOG)?;
-    let bound = listener.local_addr()?;
+    let mut bound = *address;
+    bound.set_port(listener.local_addr()?.port());
     Ok(Listening::Tcp(listener, bound))
+}
+
+/// A socket and what to bind it to. As in Go, `0.0.0.0` and `[::]` both take both families, if the
+/// kernel has IPv6.
+fn socket_for(address: SocketAddr) -> io::Result<(TcpSocket, SocketAddr)> {
+    if address.ip().is_unspecified()
+        && let Ok(socket) = TcpSocket::new_v6()
+        && socket2::SockRef::from(&socket).set_only_v6(false).is_ok()
+    {
+        return Ok((socket, (Ipv6Addr::UNSPECIFIED, address.port()).into()));
+    }
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    Ok((socket, address))
 }
 
 fn bind_unix(path: &str) -> io::Result<Listening> {
@@ -148,7 +162,8 @@ impl Bound {
     pub(crate) async fn accept(&self) -> io::Result<(Peer, Option<SocketAddr>)> {
         match &self.socket {
             Listening::Tcp(listener, _) => {
-                let (stream, remote) = listener.accept().await?;
+                let (stream, mut remote) = listener.accept().await?;
+                remote.set_ip(remote.ip().to_canonical());
                 stream.set_nodelay(true)?;
                 Ok((Peer::Tcp(stream), Some(remote)))
             }

@@ -17,7 +17,6 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const NAMES_MAX: usize = 32;
 
 /// Checks the addresses and names in a certificate against where the client comes from.
-// Differs from etcd: an address has one name here, the first that the system knows.
 pub(super) async fn check(names: &Names, remote: IpAddr) -> Result<(), String> {
     let remote = remote.to_canonical();
     let is_for_all = names.addresses.is_empty() && names.hosts.is_empty();
@@ -40,6 +39,10 @@ pub(super) async fn check(names: &Names, remote: IpAddr) -> Result<(), String> {
         {
             return Ok(());
         }
+    }
+    let all = super::reverse::names(remote).await;
+    if all.iter().any(|name| names.hosts.iter().any(|host| covers(host, name))) {
+        return Ok(());
     }
     let hosts: Vec<String> = names.hosts.iter().map(|host| format!("{host:?}")).collect();
     Err(format!("tls: \"{remote}\" does not match any of DNSNames [{}]", hosts.join(" ")))

@@ -14,6 +14,7 @@ mod names;
 mod own;
 mod refusal;
 mod reload;
+mod reverse;
 #[cfg(test)]
 mod tests;
 mod verify;

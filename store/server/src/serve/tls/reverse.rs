@@ -1,0 +1,80 @@
+//! All names of an address, from `/etc/hosts` or else from its PTR records, as Go finds them.
+//!
+//! The C library returns only the first, but a pod behind two Services has two.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
+use hickory_proto::rr::{RData, RecordType};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// As in the C library.
+const SERVERS_MAX: usize = 3;
+const DATAGRAM_BYTES_MAX: usize = 4_096;
+
+/// The names of `address`; none if no server answers.
+pub(super) async fn names(address: IpAddr) -> Vec<String> {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let listed = words_after(&read("/etc/hosts"), |first| first.parse() == Ok(address));
+    if !listed.is_empty() {
+        return listed;
+    }
+    let mut question = Message::query();
+    question.metadata.recursion_desired = true;
+    question.add_query(Query::query(address.into(), RecordType::PTR));
+    let servers = words_after(&read("/etc/resolv.conf"), |first| first == "nameserver");
+    for server in servers.iter().take(SERVERS_MAX) {
+        let Ok(server) = server.parse() else { continue };
+        let asking = ask(SocketAddr::new(server, 53), &question);
+        if let Ok(Some(answer)) = tokio::time::timeout(SERVER_TIMEOUT, asking).await
+            && matches!(answer.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+        {
+            let names = answer.answers.iter().filter_map(|record| match &record.data {
+                RData::PTR(name) => Some(name.0.to_ascii()),
+                _ => None,
+            });
+            return names.collect();
+        }
+    }
+    Vec::new()
+}
+
+/// The other words of the lines whose first word is wanted, without comments.
+fn words_after(text: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    let lines = text.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        is_wanted(words.next()?).then_some(words)
+    });
+    lines.flatten().map(str::to_owned).collect()
+}
+
+/// Asks over UDP, and again over TCP if the answer is truncated.
+async fn ask(server: SocketAddr, question: &Message) -> Option<Message> {
+    let decode = |bytes: &[u8]| {
+        Message::from_vec(bytes).ok().filter(|it| {
+            it.message_type == MessageType::Response
+                && it.id == question.id
+                && it.queries == question.queries
+        })
+    };
+    let request = question.to_vec().ok()?;
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await.ok()?;
+    socket.connect(server).await.ok()?;
+    socket.send(&request).await.ok()?;
+    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    let length = socket.recv(&mut buffer).await.ok()?;
+    if let Some(answer) = decode(&buffer[..length]).filter(|it| !it.truncation) {
+        return Some(answer);
+    }
+    let mut stream = TcpStream::connect(server).await.ok()?;
+    let prefix = u16::try_from(request.len()).ok()?.to_be_bytes();
+    stream.write_all(&[&prefix[..], &request].concat()).await.ok()?;
+    buffer.resize(usize::from(stream.read_u16().await.ok()?), 0);
+    stream.read_exact(&mut buffer).await.ok()?;
+    decode(&buffer)
+}
