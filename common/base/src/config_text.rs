@@ -20,14 +20,14 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// The text without byte order mark, carriage returns at line ends and empty last YAML documents.
+/// The text with LF for CRLF and CR, without byte order mark and empty last YAML documents.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => utf8(rest)?,
     };
-    let mut text = text.replace("\r\n", "\n");
+    let mut text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.truncate(end_of_content(&text));
     Ok(text)
 }
@@ -73,6 +73,7 @@ mod tests {
         let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
         for saved in [
             CLEAN.as_bytes().to_vec(),
+            CLEAN.replace('\n', "\r").into_bytes(),
             windows.clone().into_bytes(),
             marked.clone().into_bytes(),
             wide(u16::to_le_bytes),
@@ -82,6 +83,7 @@ mod tests {
         ] {
             assert_eq!(decode(&saved).as_deref(), Ok(CLEAN), "{saved:?}");
         }
+        assert_eq!(decode(b"---\r# etcd\rname: a\r").unwrap(), "---\n# etcd\nname: a\n");
         assert_eq!(decode(b"---\na: 1\n---\nb: 2\n").unwrap(), "---\na: 1\n---\nb: 2\n");
     }
 
