@@ -11,11 +11,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::At;
 use crate::past::Extent;
-use crate::session::{Session, prefix_at};
+use crate::session::{Session, prefix_at, without_content};
 use crate::{kubeconfig, terminal};
 
 pub(crate) async fn run(args: At) -> anyhow::Result<()> {
-    let mut config = kubeconfig::load(&args.connection)?;
+    let mut config = kubeconfig::load(&args.connection).map_err(without_content)?;
     let session = Session::of(config.clone()).await?;
     let extent = Extent::of(&session).await?;
     let time = extent.moment(&args.time)?;

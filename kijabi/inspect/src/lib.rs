@@ -31,6 +31,7 @@ use anyhow::{Context as _, anyhow};
 use clap::{Parser as _, Subcommand as _};
 
 pub use self::cli::Command;
+pub use self::session::without_content;
 
 /// Runs a command to its end.
 pub fn run(command: Command) -> anyhow::Result<()> {

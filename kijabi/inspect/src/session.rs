@@ -57,7 +57,7 @@ pub(crate) fn prefix_at(time: Timestamp) -> String {
 }
 
 /// The YAML parser quotes the lines around a mistake, which in a kubeconfig hold keys and tokens.
-pub(crate) fn without_content(error: anyhow::Error) -> anyhow::Error {
+pub fn without_content(error: anyhow::Error) -> anyhow::Error {
     let Some(KubeconfigError::Parse(cause)) = error.downcast_ref::<KubeconfigError>() else {
         return error;
     };

@@ -84,7 +84,9 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
 
 /// Client settings from the text of a kubeconfig; `server` replaces the address in it.
 async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<kube::Config> {
-    let parsed = Kubeconfig::from_yaml(kubeconfig).context("the kubeconfig cannot be read")?;
+    let parsed = Kubeconfig::from_yaml(kubeconfig)
+        .map_err(|error| kijabi_inspect::without_content(error.into()))
+        .context("the kubeconfig cannot be read")?;
     let mut config =
         kijabi_client::direct_config(parsed).await.context("the kubeconfig cannot be used")?;
     anyhow::ensure!(config.proxy_url.is_none(), "proxy-url in a kubeconfig is not supported");

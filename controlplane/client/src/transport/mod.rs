@@ -58,17 +58,31 @@ pub fn client(
         .map_request(prepare)
         .layer(config.base_uri_layer())
         .layer(retry)
-        .option_layer(config.auth_layer()?)
+        .option_layer(config.auth_layer().map_err(without_command)?)
         .layer(config.extra_headers_layer()?)
         .service_fn(move |request| pool.clone().send(request));
     Ok(kube::Client::new(service, config.default_namespace.clone()))
+}
+
+/// kube's errors quote an exec plug-in's arguments, variables and output, which hold secrets.
+fn without_command(error: kube::Error) -> BoxError {
+    use kube::client::AuthError;
+    match error {
+        kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
+            format!("the kubeconfig's exec plug-in failed ({})", out.status).into()
+        }
+        kube::Error::Auth(AuthError::AuthExecParse(_)) => {
+            "the kubeconfig's exec plug-in printed no ExecCredential".into()
+        }
+        other => other.into(),
+    }
 }
 
 fn connector(config: &kube::Config) -> Result<Connector, BoxError> {
     let tcp = kijabi_net::http::tcp(config.connect_timeout);
     // Only kube runs a role's exec plug-in, and reloads a pod's CA file.
     let mut tls = if config.auth_info.exec.is_some() || config.root_cert_file.is_some() {
-        config.rustls_client_config()?
+        config.rustls_client_config().map_err(without_command)?
     } else {
         tls::settings(config, tls::identity(&config.auth_info)?)?
     };

@@ -81,7 +81,8 @@ fn serving_pair(config: &Config, scratch: &Path) -> anyhow::Result<PairFiles> {
 
 /// A kubeconfig that asks for the certificate of the server's own CA, whichever others are shown.
 fn with_loopback_name(kubeconfig: &str) -> anyhow::Result<String> {
-    let mut parsed = Kubeconfig::from_yaml(kubeconfig)?;
+    let mut parsed = Kubeconfig::from_yaml(kubeconfig)
+        .map_err(|error| kijabi_inspect::without_content(error.into()))?;
     for cluster in parsed.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
         cluster.tls_server_name = Some(LOOPBACK_NAME.to_owned());
     }

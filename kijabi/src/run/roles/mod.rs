@@ -167,7 +167,8 @@ fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
     if let Some(file) = file {
         return read(file);
     }
-    let config = kube::config::Kubeconfig::read_from(kubeconfig)?;
+    let config = kube::config::Kubeconfig::read_from(kubeconfig)
+        .map_err(|error| kijabi_inspect::without_content(error.into()))?;
     let current =
         config.contexts.iter().find(|one| Some(&one.name) == config.current_context.as_ref());
     let name = current.and_then(|one| one.context.as_ref()).map(|context| &context.cluster);
