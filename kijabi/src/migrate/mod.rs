@@ -143,7 +143,7 @@ fn check_alone(source: &Source) -> anyhow::Result<()> {
     ensure!(
         members <= 1,
         "the old cluster's etcd has {members} members, and the data of one may lack what the others have: start \
-         them again, save a snapshot (`kijabi backup save FILE --endpoints …`, or `etcdctl snapshot save FILE`), \
+         them again without the API servers, so that nothing writes, save a snapshot (`kijabi backup save FILE --endpoints …`, or `etcdctl snapshot save FILE`), \
          stop them, and add --etcd-snapshot=FILE"
     );
     Ok(())
