@@ -13,10 +13,7 @@ from harness import ApiError, eventually, pod
 from harness.api import Api
 from harness.private_lab import FIRST, MASTERS, WORKER, private_lab
 
-pytestmark = [
-    pytest.mark.skipif("KIJABI_OPERATIONS" not in os.environ, reason="takes minutes"),
-    pytest.mark.timeout(900),
-]
+pytestmark = [pytest.mark.long("KIJABI_OPERATIONS"), pytest.mark.timeout(900)]
 
 FLOATING = "192.168.1.9"
 _, SECOND, THIRD = MASTERS
@@ -62,7 +59,7 @@ def join(lab, machine, master, as_master=False, flags=""):
 
 
 def shifted(offset):
-    """Variables that shift a program's wall clock; `scripts/install.sh clocks` has the library."""
+    """Variables that shift a program's wall clock; `scripts/install.sh prove` has the library."""
     [library] = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
     return [f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
