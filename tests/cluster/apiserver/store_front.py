@@ -14,7 +14,8 @@ class Front(grpc.GenericRpcHandler):
 
     def __init__(self, servers: Servers, store: str) -> None:
         self.answer: Callable[[bytes, bytes], bytes] = lambda _, response: response
-        self._is_corrupt, self._watches, self._lock = False, set(), threading.Lock()
+        self._is_corrupt, self._lock = False, threading.Lock()
+        self._watches: set[grpc.ServicerContext] = set()
         self._channel = servers.enter_context(
             grpc.insecure_channel(store.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
         )

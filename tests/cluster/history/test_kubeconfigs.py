@@ -120,12 +120,13 @@ def test_errors_show_no_secret(sh, user, cluster, said):
     assert "sesame" not in has(sh.fails(KIJABI), said)
 
 
-@pytest.mark.parametrize("command", ["at 1s -- true", "scheduler --secure-port=0 --kubeconfig=$KUBECONFIG"])
+@pytest.mark.parametrize("command", ["at 1s -- true", "scheduler --secure-port=0 --kubeconfig={}"])
 def test_other_commands_show_no_secret(sh, command):
+    command = "kijabi " + command.format(sh.kubeconfig)
     configure(sh, {"token": "sesame", "exec": "sesame"})
-    assert "sesame" not in has(sh.fails(f"kijabi {command}"), "not a valid kubeconfig")
+    assert "sesame" not in has(sh.fails(command), "not a valid kubeconfig")
     configure(sh, plug_in("echo sesame; exit 3"))
-    assert "sesame" not in has(sh.fails(f"kijabi {command}"), "failed")
+    assert "sesame" not in has(sh.fails(command), "failed")
 
 
 def test_a_server_without_a_scheme(hollow, sh):
