@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_base::backoff::jitter;
 use kijabi_base::clock::{self, Instant};
-use kijabi_base::rng;
 use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 
@@ -47,7 +47,7 @@ impl Precedence {
         let mut turns = self.turns.lock();
         let campaigns = turns.campaigned.is_some_and(|at| at.elapsed() < self.timeout);
         if (ranks_higher || !campaigns) && turns.yielded.is_none_or(|(last, _)| last < term) {
-            turns.yielded = Some((term, clock::now() + between(self.timeout, 1.2, 1.7)));
+            turns.yielded = Some((term, clock::now() + jitter(self.timeout, 1.2..1.7)));
         }
     }
 
@@ -83,11 +83,11 @@ impl Timer {
         if let Some(left) = if seen.leads { Some(timeout / 2) } else { lease } {
             self.leaderless = 0;
             self.precedence.turns.lock().yielded = None;
-            return Some(left + between(timeout, 0.0, 0.2));
+            return Some(left + jitter(timeout, 0.0..0.2));
         }
         if is_new_term && seen.silence.is_none() {
             self.leaderless = (self.leaderless + 1).min(BACKOFF_MAX);
-            return Some(between(timeout * self.leaderless, 1.2, 1.7));
+            return Some(jitter(timeout * self.leaderless, 1.2..1.7));
         }
         self.precedence.remaining()
     }
@@ -100,7 +100,7 @@ pub(crate) async fn run(
     pre_vote: bool,
     is_fit: impl Fn() -> bool,
 ) {
-    let retry = || between(precedence.timeout, 0.4, 0.6);
+    let retry = || jitter(precedence.timeout, 0.4..0.6);
     let Some(Seen { term, .. }) = look(&raft).await else { return };
     let mut timer = Timer { precedence: precedence.clone(), term, leaderless: 0 };
     let mut pause = retry();
@@ -131,11 +131,6 @@ async fn look(raft: &Raft) -> Option<Seen> {
         }
     });
     seen.await.ok()
-}
-
-/// A random multiple of `timeout`.
-fn between(timeout: Duration, least: f64, most: f64) -> Duration {
-    timeout.mul_f64(least + (most - least) * rng::unit())
 }
 
 #[cfg(test)]

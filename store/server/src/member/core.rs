@@ -179,6 +179,14 @@ fn run_store(
     );
     tasks::spawn_until("standing", halt.clone(), observing);
     tasks::spawn_until("watch-fan-out", halt.clone(), Arc::clone(hub).keep_telling());
+    let size = run_housekeeping(opened, halt);
+    drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());
+    (store, size)
+}
+
+/// Starts what measures the database and bounds the log and the memory.
+fn run_housekeeping(opened: &Opened, halt: &Shutdown) -> DatabaseSize {
+    let Opened { config, raft, applier, hooks, hub, metrics, .. } = opened;
     let size = DatabaseSize::new(hooks.written_bytes(), Arc::clone(metrics));
     size.measure(applier);
     let measuring = size.clone().keep_measuring(applier.clone());
@@ -190,8 +198,7 @@ fn run_store(
     tasks::spawn_until("purge", halt.clone(), purging);
     let forgetting = drivers::forget_unused(Arc::clone(hub), opened.wal.clone(), applier.clone());
     tasks::spawn_until("memory", halt.clone(), forgetting);
-    drivers::spawn_all(halt, &store, applier, hooks.compaction(), compacted, fatal.clone());
-    (store, size)
+    size
 }
 
 /// Starts what notices a failure of the leader, of the quorum or of the disk.
