@@ -54,7 +54,7 @@ pub(super) async fn node_is_lost(client: &Client, name: &str) {
             }
         }
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 async fn revision(nodes: &Api<Node>, fields: &str) -> Option<i64> {

@@ -2,7 +2,6 @@
 //! if a property does not hold, and says whether the input was accepted. `tests/fuzz` has the seeds.
 
 use bytes::Bytes;
-use futures::executor::block_on;
 use http_body_util::StreamBody;
 use kijabi_proto::peer as pb;
 use prost::Message as _;
@@ -17,12 +16,20 @@ use crate::serve::calm::Calm;
 use crate::serve::gateway::body::{JsonBody, data};
 use crate::serve::gateway::routes;
 
+/// The parsers set time limits, so they need a runtime.
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.expect("it has no I/O driver to fail").block_on(work)
+}
+
 /// What a client sends on a connection. The HTTP/2 library gets the same wherever a packet ends.
 pub fn frames(input: &[u8]) -> bool {
     let read = |cut: usize| {
         let (first, second) = input.split_at(cut);
         let mut passed = Vec::new();
-        let read = block_on(Lenient::new(Calm::new(first.chain(second))).read_to_end(&mut passed));
+        let read = block_on(async {
+            Lenient::new(Calm::new(first.chain(second))).read_to_end(&mut passed).await
+        });
         read.ok().map(|_| passed)
     };
     let whole = read(0);

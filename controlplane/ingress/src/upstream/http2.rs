@@ -104,7 +104,8 @@ fn track_upload(request: Request<Body>) -> (Request<Body>, Weak<()>) {
     let sending = Arc::new(());
     let upload = Arc::downgrade(&sending);
     let hold = move |error: BoxError| {
-        let _until_the_body_is_dropped = &sending;
+        // The closure owns it, and is dropped with the body.
+        let _ = &sending;
         error
     };
     (request.map(|body| body.map_err(hold).boxed()), upload)

@@ -139,7 +139,7 @@ async fn start_or_repair(
         }
         match Running::start(config.clone(), stop).await {
             Err(Cause::Files(FilesError::Damaged(why))) if repairs < REPAIRS_MAX => {
-                damage = Some(why)
+                damage = Some(why);
             }
             started => return started,
         }
