@@ -63,7 +63,10 @@ pub fn without_content(error: anyhow::Error) -> anyhow::Error {
     };
     let place =
         cause.location().map(|at| format!(" at line {}, column {}", at.line(), at.column()));
-    anyhow::anyhow!("{error}: not a valid kubeconfig{}", place.unwrap_or_default())
+    let context = error.chain().take_while(|it| !it.is::<KubeconfigError>());
+    let mut parts: Vec<String> = context.map(ToString::to_string).collect();
+    parts.push(format!("not a valid kubeconfig{}", place.unwrap_or_default()));
+    anyhow::Error::msg(parts.join(": "))
 }
 
 #[derive(Clone)]
