@@ -67,8 +67,12 @@ async fn follow(client: Client, request: pb::WatchRequest, slow: bool) -> Vec<Ev
     let mut stream = client.watch(std::slice::from_ref(&request)).await.unwrap();
     assert!(stream.next().await.unwrap().created);
     let (mut events, mut promised): (Vec<Event>, i64) = (Vec::new(), 0);
+    // One request at a time: more would pile up and starve the writers.
+    let mut awaits_progress = false;
     while promised < LAST {
-        stream.send(progress()).await;
+        if !std::mem::take(&mut awaits_progress) {
+            stream.send(progress()).await;
+        }
         // A progress request that comes at a bad moment is not answered: ask again.
         let Ok(response) = tokio::time::timeout(ASK_AGAIN, stream.next()).await else { continue };
         let response = response.unwrap();
@@ -81,6 +85,7 @@ async fn follow(client: Client, request: pb::WatchRequest, slow: bool) -> Vec<Ev
             }
             continue;
         }
+        awaits_progress = true;
         for event in response.events {
             let at = event.kv.as_ref().unwrap().mod_revision;
             assert!(at > promised, "WATCH-3: {at} came after progress at {promised}");
