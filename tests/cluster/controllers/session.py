@@ -47,10 +47,10 @@ class Session:
             threading.Thread(target=self._follow, args=[path], daemon=True).start()
 
     def _follow(self, path: str) -> None:
-        """Watches until the cluster ends."""
+        """Watches until the cluster ends, and resumes a watch whose connection breaks."""
         query = {"watch": "true", "resourceVersion": "0"}
-        with contextlib.suppress(OSError):
-            while True:
+        while self.api.process.poll() is None:
+            with contextlib.suppress(OSError):
                 response = self.api.request("GET", path, params=query, stream=True, timeout=None)
                 for line in filter(None, response.iter_lines(chunk_size=None)):
                     change = json.loads(line)
