@@ -12,9 +12,10 @@ pub mod etcd;
 pub mod faults;
 pub mod kubectl;
 pub mod lab;
-pub mod linear;
 pub mod load;
 pub mod poll;
 pub mod process;
 pub mod registry;
 pub mod s3;
+
+pub use kijabi_faults::linear;

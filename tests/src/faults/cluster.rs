@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
+use kijabi_faults::client::{self, connect};
 use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
 
 use super::host::{self, Host, names};
 use super::oracle::Conditions;
@@ -55,7 +55,7 @@ struct Slot {
 /// A cluster on this machine.
 #[derive(Debug)]
 pub struct Cluster {
-    program: Program,
+    pub(super) program: Program,
     flags: Vec<String>,
     slots: Vec<Slot>,
     /// Dropped after the members that write to it.
@@ -408,14 +408,8 @@ impl Cluster {
 
     /// Which member leads, as far as anybody knows.
     pub async fn leader(&self) -> Option<usize> {
-        for member in 0..self.size() {
-            let Some(status) = self.status(member).await else { continue };
-            let own = status.header.map_or(0, |header| header.member_id);
-            if status.leader != 0 && status.leader == own {
-                return Some(member);
-            }
-        }
-        None
+        let endpoints: Vec<_> = (0..self.size()).map(|member| self.endpoint(member)).collect();
+        client::leader(&endpoints).await
     }
 
     /// A member's status.
@@ -423,16 +417,6 @@ impl Cluster {
         &self,
         member: usize,
     ) -> Option<kijabi_proto::etcdserverpb::StatusResponse> {
-        let client = self.connect(member).await?;
-        let mut maintenance = client.maintenance();
-        let ask = maintenance.status(kijabi_proto::etcdserverpb::StatusRequest {});
-        Some(tokio::time::timeout(CONNECT_LIMIT, ask).await.ok()?.ok()?.into_inner())
+        client::status(&self.endpoint(member)).await
     }
-}
-
-/// A connection of its own to `endpoint`, `None` if nobody listens.
-pub(super) async fn connect(endpoint: &str) -> Option<Client> {
-    let endpoint = Endpoint::from_shared(endpoint.to_owned()).ok()?.connect_timeout(CONNECT_LIMIT);
-    let channel: Channel = endpoint.connect().await.ok()?;
-    Some(Client::new(channel))
 }

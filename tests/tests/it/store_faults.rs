@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use kijabi_tests::faults::schedule::Schedule;
-use kijabi_tests::faults::{ClusterProgram, Plan, Report, Setup, run, run_schedule};
+use kijabi_tests::faults::{ClusterProgram, Load, Plan, Report, run, run_schedule};
 
 /// How long faults go on.
 const SPAN: Duration = Duration::from_secs(20);
@@ -62,8 +62,12 @@ async fn prove(plan: &Plan) -> Result<(), String> {
     verdict(&run(plan).await, REQUESTS_MIN)
 }
 
-async fn prove_schedule(setup: &Setup, schedule: &Schedule) -> Result<(), String> {
-    let outcome = run_schedule(setup, schedule).await;
+async fn prove_schedule(
+    program: ClusterProgram,
+    load: Load,
+    schedule: &Schedule,
+) -> Result<(), String> {
+    let outcome = run_schedule(program, load, schedule).await;
     println!("{}", outcome.journal.join("\n"));
     println!("{} leases, {} with the lock", outcome.leases, outcome.locks);
     verdict(&outcome.report, LIGHT_REQUESTS_MIN)
@@ -80,9 +84,8 @@ fn read(file: &str) -> Schedule {
 }
 
 async fn survives(file: &str) {
-    let mut setup = Setup::new(ClusterProgram::Kijabi, 1);
-    setup.bound = QUICK_BOUND;
-    prove_schedule(&setup, &read(file)).await.unwrap();
+    let load = Load { bound: QUICK_BOUND, ..Load::light(1) };
+    prove_schedule(ClusterProgram::Kijabi, load, &read(file)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,17 +164,19 @@ async fn many_seeds() {
         println!("== {again}");
         let members = setting("KIJABI_PROVE_MEMBERS", [3, 5, 3, 5, 3, 1, 3][seed as usize % 7]);
         let members = members as usize;
-        let mut setup = Setup::new(program, seed);
-        setup.clients = setting("KIJABI_PROVE_CLIENTS", setup.clients.into()) as u32;
+        let mut load = Load::light(seed);
+        load.clients = setting("KIJABI_PROVE_CLIENTS", load.clients.into()) as u32;
         let result = match name.as_str() {
             "rapid" => {
                 let clients = setting("KIJABI_PROVE_CLIENTS", CLIENTS) as u32;
                 let replace = members >= 3 && seed % 2 == 1;
                 prove(&Plan { program, replace, clients, ..plan(seed, members, span) }).await
             }
-            "combined" => prove_schedule(&setup, &Schedule::combined(seed, members, span)).await,
-            "upgrade" => prove_schedule(&setup, &Schedule::upgrade(seed, members)).await,
-            file => prove_schedule(&setup, &read(file)).await,
+            "combined" => {
+                prove_schedule(program, load, &Schedule::combined(seed, members, span)).await
+            }
+            "upgrade" => prove_schedule(program, load, &Schedule::upgrade(seed, members)).await,
+            file => prove_schedule(program, load, &read(file)).await,
         };
         failures.extend(result.err().map(|why| format!("{why}: {again}")));
     }

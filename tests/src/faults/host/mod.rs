@@ -2,7 +2,6 @@
 //!
 //! The disk and the clock are C programs, compiled for each cluster: the workspace forbids `unsafe`.
 
-pub(super) mod damage;
 pub(super) mod names;
 
 use std::fs::{self, File};

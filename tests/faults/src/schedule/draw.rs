@@ -6,7 +6,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 
 use super::{Disk, File, Harm, Link, Names, Schedule, Step};
-use crate::faults::generator;
+use crate::generator;
 
 /// How often a flapping link changes.
 const FLAP_MS: u64 = 150;
@@ -32,6 +32,38 @@ impl Schedule {
             draw.episode();
         }
         let snapshot_count = draw.pick(&[200, 1000, 10_000]);
+        draw.finish(snapshot_count)
+    }
+
+    /// Both kinds in one, for the simulation: also with power cuts, and with crashes in the middle
+    /// of a start, a snapshot or a repair. Its waits under faults add up to `span`.
+    pub fn mixed(seed: u64, members: usize, span: Duration) -> Self {
+        let mut draw = Draw::new(seed, members);
+        let snapshot_count = draw.pick(&[60, 150, 400, 10_000]);
+        let mut calm = Duration::ZERO;
+        while draw.waited() < span + calm {
+            if draw.random.random() {
+                draw.steps.push(Step::Lease(draw.random.random_range(2..12)));
+            }
+            match draw.random.random_range(0..40) {
+                0 if snapshot_count < 100 => {
+                    let hang = Step::HangInSnapshot(draw.victim());
+                    draw.steps.extend([Step::FindLeader, hang, Step::Hold(5000), Step::Settle]);
+                }
+                1..9 => {
+                    for _ in 0..3 {
+                        let ms = draw.random.random_range(0..1000);
+                        calm += Duration::from_millis(ms);
+                        draw.steps.push(Step::Wait(ms));
+                        draw.short_fault(true);
+                        draw.steps.push(Step::Heal);
+                    }
+                    draw.steps.push(Step::Settle);
+                }
+                _ => draw.episode(),
+            }
+        }
+        draw.vary_crashes();
         draw.finish(snapshot_count)
     }
 
@@ -221,6 +253,27 @@ impl Draw {
             _ => vec![Step::Lead(one), Step::Kill(one)],
         };
         self.steps.extend(steps);
+    }
+
+    fn vary_crashes(&mut self) {
+        for step in std::mem::take(&mut self.steps) {
+            let repairs = matches!(self.steps.last(), Some(Step::Damage(..)));
+            match step {
+                Step::Kill(one) => {
+                    if self.random.random_ratio(1, 6) {
+                        self.steps.push(Step::HangInSync(one, self.random.random_range(0..8)));
+                    }
+                    let crash = self.pick(&[step, Step::CutPower(one), Step::CutPower(one)]);
+                    self.steps.push(crash);
+                }
+                Step::Start(one) if self.random.random_ratio(1, if repairs { 2 } else { 16 }) => {
+                    let hang = Step::HangInSync(one, self.random.random_range(0..80));
+                    let crash = self.pick(&[Step::Kill(one), Step::CutPower(one)]);
+                    self.steps.extend([step.clone(), hang, crash, step]);
+                }
+                _ => self.steps.push(step),
+            }
+        }
     }
 
     fn damage(&mut self, member: usize) {

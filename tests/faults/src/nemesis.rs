@@ -1,44 +1,44 @@
-//! Carries a schedule out on real processes.
+//! Carries a schedule out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kijabi_common::clock;
 
-use super::cluster::Program;
-use super::host::damage::damage;
-use super::oracle::{Conditions, Hold, Life, Sign};
-use super::probe::is_healthy;
-use super::schedule::{Disk, Step};
-use super::traffic::Shared;
-use super::{holder, operator};
 use crate::linear::Violation;
+use crate::oracle::{Conditions, Hold, Life, Sign};
+use crate::probe::is_healthy;
+use crate::schedule::Step;
+use crate::traffic::Shared;
+use crate::{holder, operator};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How long a cluster without faults may take for anything.
-pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 /// After this long a member that was asked to stop is killed, as a service manager would.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 const REMOVAL_LIMIT: Duration = Duration::from_secs(5);
+/// How long a sync is waited for that may never come.
+const SYNC_LIMIT: Duration = Duration::from_secs(2);
+/// The longest time from a rush of requests to the next step, in milliseconds.
+const RUSH_MS: u64 = 12;
 
 /// The state of a schedule that is being carried out.
-pub(super) struct Nemesis<'a> {
+pub(crate) struct Nemesis<'a> {
     shared: &'a Shared,
-    program: Program,
-    bound: Duration,
     conditions: Conditions,
     /// Every step and its result, with the time.
-    pub(super) journal: Vec<String>,
+    pub(crate) journal: Vec<String>,
     /// The steps that were faults.
-    pub(super) faults: Vec<String>,
+    pub(crate) faults: Vec<String>,
     /// From when the fastest clock was fast by how many percent.
-    pub(super) clocks: Vec<(u64, i32)>,
+    pub(crate) clocks: Vec<(u64, i32)>,
     /// What the holds found.
-    pub(super) violations: Vec<Violation>,
+    pub(crate) violations: Vec<Violation>,
 }
 
 /// Repeats `attempt` until it answers `Some`.
-pub(super) async fn within<T>(
+pub(crate) async fn within<T>(
     limit: Duration,
     what: &str,
     mut attempt: impl AsyncFnMut() -> Option<T>,
@@ -54,22 +54,17 @@ pub(super) async fn within<T>(
 }
 
 impl<'a> Nemesis<'a> {
-    pub(super) fn new(shared: &'a Shared, program: Program, bound: Duration) -> Self {
+    pub(crate) fn new(shared: &'a Shared) -> Self {
         let conditions = Conditions::new(shared.endpoints.len());
         let (journal, faults, clocks, violations) = Default::default();
-        Self { shared, program, bound, conditions, journal, faults, clocks, violations }
+        Self { shared, conditions, journal, faults, clocks, violations }
     }
 
     /// Takes the steps and lets the cluster settle. `Err` says which step could not be taken.
-    pub(super) async fn run(&mut self, steps: &[Step]) -> Result<(), String> {
+    pub(crate) async fn run(&mut self, steps: &[Step]) -> Result<(), String> {
         self.note(format!("{} ms since the epoch", clock::wall_ms()));
         for step in steps {
-            let step = match (self.program, step) {
-                // etcd does not repair itself, and links no files for a snapshot.
-                (Program::Etcd, Step::Damage(role, ..)) => Step::Kill(*role),
-                (Program::Etcd, Step::HangInSnapshot(role)) => Step::Disk(*role, Disk::Hung),
-                _ => step.clone(),
-            };
+            let step = self.shared.cluster.read().await.adapt(step);
             self.note(format!("{step:?}"));
             if step.is_fault() {
                 self.faults.extend(self.journal.last().cloned());
@@ -95,6 +90,9 @@ impl<'a> Nemesis<'a> {
             Step::Stop(role) => self.stop(before.member(role)).await,
             _ => {}
         }
+        if let Some(note) = cluster.write().await.prepare(step, &before)? {
+            self.note(note);
+        }
         self.impose(step).await;
         match *step {
             Step::FindLeader => {
@@ -103,32 +101,23 @@ impl<'a> Nemesis<'a> {
                 self.conditions.first = within(RECOVERY_LIMIT, "a leader", leader).await?;
                 self.note(format!("role 0 is member {}", self.conditions.first));
             }
-            Step::Wait(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
+            Step::Wait(ms) => {
+                tokio::time::sleep(Duration::from_millis(ms - ms % RUSH_MS)).await;
+                shared.rush.notify_waiters();
+                tokio::time::sleep(Duration::from_millis(ms % RUSH_MS)).await;
+            }
             Step::Hold(ms) => {
                 self.await_starts().await?;
                 self.hold(ms).await;
             }
-            Step::HangInSnapshot(role) => {
-                let member = before.member(role);
-                let hangs = async || cluster.read().await.host(member).is_hung().then_some(());
-                within(RECOVERY_LIMIT, "a snapshot", hangs).await?;
-            }
-            Step::Damage(role, file, harm, number) => {
-                let data = cluster.read().await.data(before.member(role));
-                let done = damage(&data.join("member"), file, harm, number as usize);
-                self.note(done.map_err(|error| error.to_string())?);
-            }
-            Step::Clock(role, _) if self.program == Program::Kijabi => {
-                let loaded = cluster.read().await.host(before.member(role)).has_clock();
-                loaded.then_some(()).ok_or("clock rates need a dynamically linked program")?;
-            }
+            Step::HangInSnapshot(role) => self.await_hang(role, RECOVERY_LIMIT).await?,
+            Step::HangInSync(role, _) => _ = self.await_hang(role, SYNC_LIMIT).await,
             Step::Lead(role) if before.is_whole() => {
                 let lead = async || operator::lead(shared, before.member(role)).await;
                 within(RECOVERY_LIMIT, "the transfer", lead).await?;
             }
             Step::Lead(role) => _ = operator::lead(shared, before.member(role)).await,
             Step::Remove(role) => _ = operator::remove(shared, before.member(role), INTERVAL).await,
-            Step::Upgrade(role) => cluster.write().await.upgrade(before.member(role)),
             Step::Lease(ttl) => {
                 let grant = async || {
                     holder::abandon(shared, &shared.connect(before.first).await?, ttl).await
@@ -157,6 +146,12 @@ impl<'a> Nemesis<'a> {
         }
     }
 
+    async fn await_hang(&self, role: usize, limit: Duration) -> Result<(), String> {
+        let member = self.conditions.member(role);
+        let hangs = async || self.shared.cluster.read().await.is_hung(member).then_some(());
+        within(limit, "the hang", hangs).await
+    }
+
     /// A member that is still reading its data is not connected yet.
     async fn await_starts(&self) -> Result<(), String> {
         for (at, member) in self.conditions.members.iter().enumerate() {
@@ -170,7 +165,8 @@ impl<'a> Nemesis<'a> {
 
     async fn hold(&mut self, least_ms: u64) {
         let from = self.shared.recorder.now();
-        let (hold, until) = (Hold::new(&self.conditions, from, self.bound), from + least_ms * 1000);
+        let (hold, until) =
+            (Hold::new(&self.conditions, from, self.shared.load.bound), from + least_ms * 1000);
         self.shared.observations.lock().clear();
         loop {
             tokio::time::sleep(INTERVAL).await;

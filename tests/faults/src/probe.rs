@@ -14,12 +14,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::oracle::{Observation, Sign};
-use super::record::ask;
-use super::traffic::{Shared, key};
 use crate::linear::{Answer, Op, Request};
+use crate::oracle::{Observation, Sign};
+use crate::record::ask;
+use crate::traffic::{Shared, key};
 
-const PERIOD: Duration = Duration::from_millis(500);
 /// The most periods between two probes.
 const PERIODS_MAX: usize = 3;
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
@@ -29,8 +28,8 @@ const HEALTH_LIMIT: Duration = Duration::from_secs(5);
 const CLIENT: u32 = 2_000_000;
 
 /// Probes `member` until the run stops.
-pub(super) async fn prober(shared: Shared, member: usize) {
-    let (mut ticks, mut probes) = (clock::every(PERIOD), FuturesUnordered::new());
+pub(crate) async fn prober(shared: Shared, member: usize) {
+    let (mut ticks, mut probes) = (clock::every(shared.load.probe_period), FuturesUnordered::new());
     let mut periods = 0;
     while !shared.stop.is_triggered() {
         tokio::select! {
@@ -80,7 +79,7 @@ async fn probe(shared: &Shared, member: usize) {
 }
 
 /// Whether `/health` says so in time.
-pub(super) async fn is_healthy(shared: &Shared, member: usize) -> bool {
+pub(crate) async fn is_healthy(shared: &Shared, member: usize) -> bool {
     let ask = async {
         let address = shared.endpoints[member].trim_start_matches("http://");
         let mut stream = TcpStream::connect(address).await.ok()?;

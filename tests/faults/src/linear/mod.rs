@@ -41,7 +41,7 @@ pub struct History {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Which rule: `LINEAR`, `STALE-1` to `STALE-4`, `W1` to `W14`, `OUT-OF-TIME`, or one of
-    /// [`crate::faults`].
+    /// [`crate::oracle`].
     pub rule: &'static str,
     /// What was seen.
     pub what: String,

@@ -36,6 +36,11 @@ pub enum Step {
     Settle,
     /// The member crashes.
     Kill(usize),
+    /// Its machine falls silent and loses what was not synced. A real process is only killed.
+    CutPower(usize),
+    /// After so many syncs the member's next one hangs, so that the crash in the next step strikes
+    /// in the middle of some work. Only in the simulation.
+    HangInSync(usize, u32),
     /// The member shuts down in order.
     Stop(usize),
     /// The member starts, if it is down.

@@ -14,12 +14,12 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
-use super::cluster::connect;
-use super::generator;
-use super::record::{event, revision_of};
-use super::traffic::{Shared, all, key};
-use crate::etcd::WatchStream;
+use crate::client::WatchStream;
+use crate::client::connect;
+use crate::generator;
 use crate::linear::{Range, Seen, Watch, WatchKind};
+use crate::record::{event, revision_of};
+use crate::traffic::{Shared, all, key};
 
 /// How long a watcher waits for a response before it asks for progress.
 const PATIENCE: Duration = Duration::from_millis(150);
@@ -32,12 +32,12 @@ const RESPONSES_A_STAY: u32 = 400;
 
 /// Follows until `goal` is known and reached, or the run has waited long enough. `Err` = it never
 /// got there.
-pub(super) async fn watcher(
+pub(crate) async fn watcher(
     shared: Shared,
     number: u32,
     goal: watch::Receiver<Option<i64>>,
 ) -> Result<(), String> {
-    let mut random = generator(shared.seed, 2000 + u64::from(number));
+    let mut random = generator(shared.load.seed, 2000 + u64::from(number));
     let template = template(&mut random, number);
     let mut watches: Vec<Watch> = Vec::new();
     let mut next = i64::from(number == 0);
@@ -65,7 +65,7 @@ pub(super) async fn watcher(
             next = next.max(following(&watch));
             watches.push(watch);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PAUSE.max(shared.load.pace / 4)).await;
     };
     shared.recorder.add_watches(watches);
     result
@@ -121,7 +121,7 @@ async fn follow(
         {
             return;
         }
-        match tokio::time::timeout(PATIENCE, stream.next()).await {
+        match tokio::time::timeout(PATIENCE.max(shared.load.pace), stream.next()).await {
             Err(_) => {
                 let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                 if !stream.offer(pb::WatchRequest { request_union: Some(progress) }).await {

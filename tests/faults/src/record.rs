@@ -14,7 +14,7 @@ use kijabi_proto::etcdserverpb::response_op::Response as WireAnswer;
 use kijabi_proto::mvccpb;
 use tonic::Status;
 
-use crate::etcd::Client;
+use crate::client::Client;
 use crate::linear::{
     Answer, Condition, Entry, Event, Field, History, Key, Kv, Op, OpAnswer, Range, Refusal,
     Request, Watch,
@@ -22,37 +22,37 @@ use crate::linear::{
 
 /// What everybody in a run writes to.
 #[derive(Clone, Debug)]
-pub(super) struct Recorder {
+pub(crate) struct Recorder {
     start: Instant,
     history: Arc<Mutex<History>>,
 }
 
 impl Recorder {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { start: clock::now(), history: Arc::default() }
     }
 
     /// Microseconds since the run began.
-    pub(super) fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         (clock::now() - self.start).as_micros() as u64
     }
 
-    pub(super) fn add(&self, entry: Entry) {
+    pub(crate) fn add(&self, entry: Entry) {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).entries.push(entry);
     }
 
-    pub(super) fn add_watches(&self, watches: Vec<Watch>) {
+    pub(crate) fn add_watches(&self, watches: Vec<Watch>) {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).watches.extend(watches);
     }
 
-    pub(super) fn take(&self) -> History {
+    pub(crate) fn take(&self) -> History {
         std::mem::take(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Asks, and writes down when and what. `Err` means that nobody knows, or that the member did not
 /// want to; either way the client should go elsewhere.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     client: &Client,
     recorder: &Recorder,
     (number, session): (u32, u64),
@@ -181,7 +181,7 @@ fn op_answer(response: pb::ResponseOp) -> OpAnswer {
     }
 }
 
-pub(super) fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {
+pub(crate) fn revision_of(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
@@ -204,7 +204,7 @@ fn kvs(found: Vec<mvccpb::KeyValue>) -> Vec<Kv> {
 }
 
 /// An event as a watch shows it.
-pub(super) fn event(event: mvccpb::Event) -> Event {
+pub(crate) fn event(event: mvccpb::Event) -> Event {
     let deleted = event.r#type == mvccpb::event::EventType::Delete as i32;
     let now = event.kv.unwrap_or_default();
     let (key, revision) = (text(&now.key), now.mod_revision);

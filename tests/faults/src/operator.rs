@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kijabi_proto::etcdserverpb as pb;
 
-use super::traffic::{Shared, answer};
-use crate::etcd::Client;
+use crate::client::{self, Client};
+use crate::traffic::{Shared, answer};
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
@@ -22,31 +22,29 @@ async fn look_up(shared: &Shared, member: usize) -> Option<(Client, Option<pb::M
 }
 
 /// Asks for the removal of `member`, and waits at most `limit` for the answer.
-pub(super) async fn remove(shared: &Shared, member: usize, limit: Duration) -> Option<()> {
+pub(crate) async fn remove(shared: &Shared, member: usize, limit: Duration) -> Option<()> {
     let (client, Some(listed)) = look_up(shared, member).await? else { return Some(()) };
     let request = pb::MemberRemoveRequest { id: listed.id };
     answer(limit, client.cluster().member_remove(request)).await.map(drop)
 }
 
-pub(super) async fn add(shared: &Shared, member: usize, is_learner: bool) -> Option<()> {
+pub(crate) async fn add(shared: &Shared, member: usize, is_learner: bool) -> Option<()> {
     let (client, None) = look_up(shared, member).await? else { return Some(()) };
     let peer_ur_ls = vec![shared.cluster.read().await.peer_url(member)];
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner };
     answer(CALL_LIMIT, client.cluster().member_add(request)).await.map(drop)
 }
 
-pub(super) async fn promote(shared: &Shared, member: usize) -> Option<()> {
+pub(crate) async fn promote(shared: &Shared, member: usize) -> Option<()> {
     let (client, listed) = look_up(shared, member).await?;
     let pb::Member { id, is_learner: true, .. } = listed? else { return Some(()) };
     let request = pb::MemberPromoteRequest { id };
     answer(CALL_LIMIT, client.cluster().member_promote(request)).await.map(drop)
 }
 
-pub(super) async fn lead(shared: &Shared, member: usize) -> Option<()> {
-    let (leader, status) = {
-        let cluster = shared.cluster.read().await;
-        (cluster.leader().await?, cluster.status(member).await?)
-    };
+pub(crate) async fn lead(shared: &Shared, member: usize) -> Option<()> {
+    let leader = client::leader(&shared.endpoints).await?;
+    let status = client::status(&shared.endpoints[member]).await?;
     if leader == member {
         return Some(());
     }

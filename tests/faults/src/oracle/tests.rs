@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::Sign::{Committed, Healthy, Leads, Unhealthy};
 use super::*;
-use crate::faults::schedule::{Schedule, Step};
 use crate::linear::{Event, Range, Seen, Watch, WatchKind};
+use crate::schedule::{Schedule, Step};
 
 const WELL: &[Sign] = &[Committed, Healthy];
 const LEADER: &[Sign] = &[Committed, Healthy, Leads];

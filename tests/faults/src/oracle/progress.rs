@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::conditions::{Conditions, Life, Member};
 use super::{MILLISECOND, SECOND};
-use crate::faults::schedule::{Disk, Names};
 use crate::linear::Violation;
+use crate::schedule::{Disk, Names};
 
 /// The syncs that a restarted member is given to open its data and to catch up.
 const SYNCS_TO_START: u64 = 30;

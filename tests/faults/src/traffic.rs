@@ -11,14 +11,14 @@ use kijabi_common::tasks::Shutdown;
 use parking_lot::Mutex;
 use rand::Rng as _;
 use rand::rngs::StdRng;
-use tokio::sync::RwLock;
+use tokio::sync::{Notify, RwLock};
 
-use super::cluster::{Cluster, connect};
-use super::generator;
-use super::oracle::{Lease, Observation, Sign};
-use super::record::{Recorder, ask};
-use crate::etcd::Client;
+use crate::client::{Client, connect};
+use crate::generator;
 use crate::linear::{Answer, Condition, Field, Op, Range, Request};
+use crate::members::Members;
+use crate::oracle::{Lease, Observation, Sign};
+use crate::record::{Recorder, ask};
 
 /// Keys there are.
 const KEYS: u64 = 10;
@@ -32,37 +32,76 @@ const PAST_MAX: i64 = 400;
 const COMPACT_BEHIND_MAX: i64 = 300;
 /// The compactor's number as a client.
 const COMPACTOR: u32 = 1_000_000;
+/// Requests that a client sends without a pause when a fault is about to strike.
+const RUSH_REQUESTS: u32 = 4;
+
+/// The clients of a run, and what they expect.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Decides what they ask for.
+    pub seed: u64,
+    /// How many read and write, each with one request under way.
+    pub clients: u32,
+    /// How long these wait after an answer, on average.
+    pub pace: Duration,
+    /// How many watch.
+    pub watchers: u32,
+    /// How many hold leases.
+    pub holders: u32,
+    /// Between two probes of a member.
+    pub probe_period: Duration,
+    /// How long a connected majority may take to commit.
+    pub bound: Duration,
+}
+
+impl Load {
+    /// Light traffic, and a bound of ten default election timeouts.
+    pub fn light(seed: u64) -> Self {
+        Self {
+            seed,
+            clients: 4,
+            pace: Duration::from_millis(50),
+            watchers: 3,
+            holders: 3,
+            probe_period: Duration::from_millis(500),
+            bound: Duration::from_secs(10),
+        }
+    }
+}
 
 /// What everybody shares.
 #[derive(Clone, Debug)]
-pub(super) struct Shared {
-    pub(super) cluster: Arc<RwLock<Cluster>>,
+pub(crate) struct Shared {
+    pub(crate) cluster: Arc<RwLock<dyn Members>>,
     /// Where clients connect to each member.
-    pub(super) endpoints: Vec<String>,
-    pub(super) recorder: Recorder,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) recorder: Recorder,
     /// What the probes have shown since the last hold began.
-    pub(super) observations: Arc<Mutex<Vec<Observation>>>,
+    pub(crate) observations: Arc<Mutex<Vec<Observation>>>,
     /// The leases that their holders are done with.
-    pub(super) leases: Arc<Mutex<Vec<Lease>>>,
+    pub(crate) leases: Arc<Mutex<Vec<Lease>>>,
     /// The highest revision that anybody has seen.
-    pub(super) seen: Arc<AtomicI64>,
+    pub(crate) seen: Arc<AtomicI64>,
     /// The revision up to which one watcher has seen everything. Nothing after it is compacted:
     /// without that watcher nobody could tell which request of unknown fate did what.
-    pub(super) collected: Arc<AtomicI64>,
+    pub(crate) collected: Arc<AtomicI64>,
     /// Clients that read and write end.
-    pub(super) calm: Shutdown,
+    pub(crate) calm: Shutdown,
     /// Probes, holders and the compactor end.
-    pub(super) stop: Shutdown,
+    pub(crate) stop: Shutdown,
     /// Watchers end, whether or not they have seen everything.
-    pub(super) give_up: Shutdown,
-    pub(super) seed: u64,
+    pub(crate) give_up: Shutdown,
+    /// A fault is about to strike, and should meet requests that are under way.
+    pub(crate) rush: Arc<Notify>,
+    pub(crate) load: Load,
 }
 
 impl Shared {
-    pub(super) fn new(cluster: Cluster, seed: u64) -> Self {
+    pub(crate) async fn new(members: Arc<RwLock<dyn Members>>, load: Load) -> Self {
+        let cluster = members.read().await;
         Self {
             endpoints: (0..cluster.size()).map(|member| cluster.endpoint(member)).collect(),
-            cluster: Arc::new(RwLock::new(cluster)),
+            cluster: Arc::clone(&members),
             recorder: Recorder::new(),
             observations: Arc::default(),
             leases: Arc::default(),
@@ -71,32 +110,33 @@ impl Shared {
             calm: Shutdown::new(),
             stop: Shutdown::new(),
             give_up: Shutdown::new(),
-            seed,
+            rush: Arc::default(),
+            load,
         }
     }
 
-    pub(super) async fn connect(&self, member: usize) -> Option<Client> {
+    pub(crate) async fn connect(&self, member: usize) -> Option<Client> {
         connect(&self.endpoints[member]).await
     }
 
-    pub(super) async fn connect_any(&self, random: &mut StdRng) -> Option<Client> {
+    pub(crate) async fn connect_any(&self, random: &mut StdRng) -> Option<Client> {
         self.connect(random.random_range(0..self.endpoints.len())).await
     }
 
     /// Waits; `false` if the run stops.
-    pub(super) async fn wait(&self, span: Duration) -> bool {
+    pub(crate) async fn wait(&self, span: Duration) -> bool {
         tokio::time::timeout(span, self.stop.wait()).await.is_err()
     }
 
     /// The members that showed `sign` to a probe that was sent after `since`.
-    pub(super) fn showing(&self, sign: Sign, since: u64) -> Vec<usize> {
+    pub(crate) fn showing(&self, sign: Sign, since: u64) -> Vec<usize> {
         let seen = self.observations.lock();
         seen.iter().filter(|it| it.called > since && it.sign == sign).map(|it| it.member).collect()
     }
 }
 
 /// The response to a call that succeeds within `limit`.
-pub(super) async fn answer<T>(
+pub(crate) async fn answer<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Option<T> {
@@ -104,20 +144,21 @@ pub(super) async fn answer<T>(
 }
 
 /// A key by number.
-pub(super) fn key(number: u64) -> String {
+pub(crate) fn key(number: u64) -> String {
     format!("k{number:02}")
 }
 
 /// All keys.
-pub(super) fn all() -> Range {
+pub(crate) fn all() -> Range {
     Range::span("k", "l")
 }
 
-/// One client: asks until the faults end, and waits for `pace` after each answer.
-pub(super) async fn client(shared: Shared, number: u32, pace: Duration) {
-    let mut random = generator(shared.seed, 1000 + u64::from(number));
+/// One client: asks until the faults end.
+pub(crate) async fn client(shared: Shared, number: u32) {
+    let mut random = generator(shared.load.seed, 1000 + u64::from(number));
     let mut member = number as usize;
-    let mut values = 0;
+    let (mut values, mut rush) = (0, 0_u32);
+    let (pace, pause) = (shared.load.pace, PAUSE.max(shared.load.pace / 4));
     // What this client last knew of each key's revision: its compare-and-set sometimes succeeds.
     let mut known = [0_i64; KEYS as usize];
     while !shared.calm.is_triggered() {
@@ -127,7 +168,7 @@ pub(super) async fn client(shared: Shared, number: u32, pace: Duration) {
             (cluster.endpoint(member), cluster.session(member))
         };
         let Some(client) = connect(&endpoint).await else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(pause).await;
             continue;
         };
         while !shared.calm.is_triggered() {
@@ -139,17 +180,21 @@ pub(super) async fn client(shared: Shared, number: u32, pace: Duration) {
                 Ok(answer) => learn(&shared, &mut known, &request_copy, &answer),
                 Err(()) => break,
             }
-            if !pace.is_zero() {
-                tokio::time::sleep(pace).await;
+            rush = rush.saturating_sub(1);
+            if rush == 0 && !pace.is_zero() {
+                let rest = pace.mul_f64(random.random_range(0.0..2.0));
+                if tokio::time::timeout(rest, shared.rush.notified()).await.is_ok() {
+                    rush = RUSH_REQUESTS;
+                }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
 /// Compacts now and then until the run stops.
-pub(super) async fn compactor(shared: Shared) {
-    let mut random = generator(shared.seed, 2);
+pub(crate) async fn compactor(shared: Shared) {
+    let mut random = generator(shared.load.seed, 2);
     while shared.wait(Duration::from_millis(random.random_range(200..3000))).await {
         // Often close to the last revision: that is where deletes and slow watchers are.
         let most = if random.random() { 5 } else { COMPACT_BEHIND_MAX };
@@ -225,7 +270,7 @@ fn learn(shared: &Shared, known: &mut [i64], request: &Request, answer: &Answer)
 
 /// Reads everything once, linearizably, at `member`: this request has a place in the history like
 /// any other. Returns the revision, `None` if the member did not answer.
-pub(super) async fn read_all(shared: &Shared, member: usize) -> Option<i64> {
+pub(crate) async fn read_all(shared: &Shared, member: usize) -> Option<i64> {
     let (endpoint, session) = {
         let cluster = shared.cluster.read().await;
         (cluster.endpoint(member), cluster.session(member))

@@ -13,11 +13,11 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 
-use super::generator;
-use super::oracle::Lease;
-use super::traffic::{Shared, answer};
-use crate::etcd::Client;
+use crate::client::Client;
+use crate::generator;
 use crate::linear::{Entry, Key, Op, Range, Request};
+use crate::oracle::Lease;
+use crate::traffic::{Shared, answer};
 
 /// Among the watched keys, and after those that other clients write. Both begin with `kl`.
 const LOCK: &str = "klock";
@@ -30,8 +30,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(4);
 const CLIENT: u32 = 3_000_000;
 
 /// Takes one lease after another until the run stops; some are revoked, some left to expire.
-pub(super) async fn holder(shared: Shared, number: u32) {
-    let mut random = generator(shared.seed, 3000 + u64::from(number));
+pub(crate) async fn holder(shared: Shared, number: u32) {
+    let mut random = generator(shared.load.seed, 3000 + u64::from(number));
     shared.wait(HEAD_START).await;
     while shared.wait(RENEWAL_PERIOD / 4).await {
         let Some(client) = shared.connect_any(&mut random).await else { continue };
@@ -52,7 +52,7 @@ pub(super) async fn holder(shared: Shared, number: u32) {
 }
 
 /// Grants a lease with a key, and leaves it to expire.
-pub(super) async fn abandon(shared: &Shared, client: &Client, ttl: i64) -> Option<()> {
+pub(crate) async fn abandon(shared: &Shared, client: &Client, ttl: i64) -> Option<()> {
     let (id, lease) = grant(shared, client, ttl, false).await?;
     let attached = attach(shared, client, id, lease.key.clone(), false).await;
     shared.leases.lock().push(Lease { attached, ..lease });
@@ -60,7 +60,7 @@ pub(super) async fn abandon(shared: &Shared, client: &Client, ttl: i64) -> Optio
 }
 
 /// Whether the keys of all leases are gone.
-pub(super) async fn have_ended(shared: &Shared) -> bool {
+pub(crate) async fn have_ended(shared: &Shared) -> bool {
     let Some(client) = shared.connect(0).await else { return false };
     let read = pb::RangeRequest { key: "kl".into(), range_end: "km".into(), ..Default::default() };
     answer(CALL_LIMIT, client.kv().range(read)).await.is_some_and(|found| found.kvs.is_empty())

@@ -3,17 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::faults::schedule::{File, Harm};
+use crate::schedule::{File, Harm};
 
 const PAGE: [u8; 4096] = [0; 4096];
 
 /// Damages the file below `directory` that `number` selects, and says what was done.
-pub(in crate::faults) fn damage(
-    directory: &Path,
-    kind: File,
-    harm: Harm,
-    number: usize,
-) -> io::Result<String> {
+pub fn damage(directory: &Path, kind: File, harm: Harm, number: usize) -> io::Result<String> {
     let mut files = Vec::new();
     collect(directory, kind, &mut files)?;
     files.sort();

@@ -1,6 +1,6 @@
 //! The faults that are in force after some steps, and which members can still work together.
 
-use crate::faults::schedule::{Disk, Link, Names, Step};
+use crate::schedule::{Disk, Link, Names, Step};
 
 /// The worst disks and links with which progress is owed.
 const SYNC_MS_MAX: u64 = 700;
@@ -114,7 +114,9 @@ impl Conditions {
                     *member = Member { moves: member.moves, links, ..Member::default() };
                 }
             }
-            Step::Kill(role) | Step::Stop(role) => self.of(role).life = Life::Down,
+            Step::Kill(role) | Step::CutPower(role) | Step::Stop(role) => {
+                self.of(role).life = Life::Down
+            }
             Step::Start(role) => {
                 if self.of(role).life == Life::Down {
                     self.of(role).life = Life::Restarted;
@@ -153,6 +155,7 @@ impl Conditions {
             Step::FindLeader
             | Step::Wait(_)
             | Step::Hold(_)
+            | Step::HangInSync(..)
             | Step::Lead(_)
             | Step::Upgrade(_)
             | Step::Lease(_) => {}

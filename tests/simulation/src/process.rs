@@ -1,0 +1,72 @@
+//! One life of a member: what `kijabi store` does, in a simulated process.
+
+use std::sync::{Arc, OnceLock};
+
+use kijabi_common::tasks::Shutdown;
+use kijabi_server::{Config, Member};
+use tokio::runtime::Builder;
+
+use crate::kernel::{threads, with};
+
+#[derive(Clone, Debug)]
+pub struct Process {
+    pub id: usize,
+    /// As SIGTERM.
+    pub terminate: Shutdown,
+    killed: Shutdown,
+    exit: Arc<OnceLock<String>>,
+}
+
+impl Process {
+    /// Starts it with one worker thread, or with several.
+    pub fn start(machine: usize, config: Config, workers: usize) -> Self {
+        let id = with(|kernel| kernel.add_process(machine));
+        let (terminate, killed, exit) = Default::default();
+        let process = Self { id, terminate, killed, exit };
+        let main = process.clone();
+        std::thread::spawn(move || main.main(config, workers));
+        process
+    }
+
+    /// Why it has ended by itself, if it has.
+    pub fn exit(&self) -> Option<&String> {
+        self.exit.get()
+    }
+
+    pub fn kill(self) {
+        with(|kernel| kernel.end_process(self.id));
+        self.killed.trigger();
+    }
+
+    fn main(self, config: Config, workers: usize) {
+        threads::join_process(self.id);
+        let mut builder =
+            if workers > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+        let runtime = builder.worker_threads(workers).enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                () = self.killed.wait() => {}
+                ended = self.serve(config) => {
+                    let why = ended.err().unwrap_or_else(|| "without an error".to_owned());
+                    tracing::info!(why, "the process exits");
+                    self.exit.get_or_init(|| why);
+                    with(|kernel| kernel.end_process(self.id));
+                }
+            }
+        });
+        runtime.shutdown_background();
+    }
+
+    async fn serve(&self, config: Config) -> Result<(), String> {
+        let member = tokio::select! {
+            started = Member::start(config) => started.map_err(|error| error.to_string())?,
+            () = self.terminate.wait() => return Ok(()),
+        };
+        tokio::select! {
+            ended = member.wait() => ended.map_err(|error| error.to_string())?,
+            () = self.terminate.wait() => member.shutdown().await,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! The run of one seed, in a process of its own.
+
+use std::hash::Hasher as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_faults::schedule::{Schedule, Step};
+use kijabi_faults::{Load, Outcome};
+use rand::Rng as _;
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use tokio::sync::RwLock;
+use tracing_subscriber::filter::Targets;
+
+use crate::cluster::Cluster;
+use crate::kernel::{self, SECOND, with};
+use crate::{intercept, log, verdict};
+
+/// The schedule that a seed draws.
+pub fn schedule(seed: u64, span: Duration) -> Schedule {
+    Schedule::mixed(seed, [3, 5, 3, 1, 3, 5, 3, 3][seed as usize % 8], span)
+}
+
+/// Runs in the current directory, prints the verdict and exits.
+pub fn run(seed: u64, mut schedule: Schedule, shown: Option<Targets>) -> ! {
+    // Threads are switched fastest on one core, and a member counts the cores that it has.
+    let mut core = CpuSet::new();
+    core.set(sched_getcpu());
+    sched_setaffinity(None, &core).expect("the core that it runs on");
+    intercept::tune_process();
+    log::init(shown);
+    verdict::fail_on_panic();
+    kernel::boot(seed, schedule.members);
+    schedule.steps.insert(0, Step::Settle);
+    // A new thread, because this one has drawn real randomness for its hash tables.
+    let outcome = std::thread::spawn(move || simulate(seed, &schedule)).join();
+    let Outcome { report, leases, .. } = outcome.expect("a panic ends the process");
+    if let Some(violation) = report.violations.first() {
+        let more: String =
+            report.violations[1..].iter().take(4).map(|it| format!("\n  {it}")).collect();
+        verdict::fail(violation.rule, &format!("{}{more}", violation.what));
+    }
+    let (seconds, trace) = with(|kernel| (kernel.now / SECOND, kernel.trace.finish()));
+    let text = format!(
+        "{seconds} s, {} faults, {} requests, {} events, {leases} leases, {}, trace {trace:016x}",
+        report.faults.len(),
+        report.requests.0,
+        report.watched.1,
+        log::summary()
+    );
+    verdict::finish(true, &text)
+}
+
+fn simulate(seed: u64, schedule: &Schedule) -> Outcome {
+    // The members share RocksDB's thread pools, which one hung disk must not use up.
+    let mut pools = rocksdb::Env::new().expect("the default environment");
+    pools.set_high_priority_background_threads(schedule.members as i32 + 1);
+    pools.set_low_priority_background_threads(schedule.members as i32 + 1);
+    let mut random = kijabi_faults::generator(seed, 11);
+    let workers = if random.random_ratio(1, 8) { 2 } else { 1 };
+    let load = Load {
+        clients: 3,
+        pace: Duration::from_millis(if random.random_ratio(1, 16) { 100 } else { 1200 }),
+        watchers: 3,
+        holders: 2,
+        probe_period: Duration::from_secs(1),
+        ..Load::light(seed)
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let cluster = Arc::new(RwLock::new(Cluster::start(schedule, workers)));
+    runtime.expect("a runtime").block_on(kijabi_faults::run(cluster, load, schedule))
+}
