@@ -50,7 +50,20 @@ pub fn run(seed: u64, mut schedule: Schedule, shown: Option<Targets>) -> ! {
     verdict::finish(true, &text)
 }
 
+/// Now and then parking_lot hands a lock straight to a waiter, by a timer that the lock's address
+/// selects, and addresses differ between runs. The timers are set when its table grows. This makes
+/// it large enough for all threads now, by the clients' clock, which no member's ever reaches.
+fn disable_fair_unlocking() {
+    const THREADS: usize = 100;
+    let park = || {
+        parking_lot::Condvar::new()
+            .wait_for(&mut parking_lot::Mutex::new(()).lock(), Duration::from_millis(10))
+    };
+    std::thread::scope(|scope| (0..THREADS).for_each(|_| _ = scope.spawn(park)));
+}
+
 fn simulate(seed: u64, schedule: &Schedule) -> Outcome {
+    disable_fair_unlocking();
     // The members share RocksDB's thread pools, which one hung disk must not use up.
     let mut pools = rocksdb::Env::new().expect("the default environment");
     pools.set_high_priority_background_threads(schedule.members as i32 + 1);

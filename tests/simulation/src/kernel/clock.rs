@@ -4,7 +4,7 @@ use super::{Kernel, SECOND};
 
 /// The wall clock at the beginning.
 const EPOCH: u64 = 1_800_000_000 * SECOND;
-/// The monotonic clocks then.
+/// Each machine has been up for so much longer than the one before.
 const UPTIME: u64 = 100_000 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,13 +19,11 @@ pub(super) struct Clock {
     percent: u64,
 }
 
-impl Default for Clock {
-    fn default() -> Self {
-        Self { set: (0, UPTIME), percent: 100 }
-    }
-}
-
 impl Clock {
+    pub(super) fn of(machine: usize) -> Self {
+        Self { set: (0, (machine as u64 + 1) * UPTIME), percent: 100 }
+    }
+
     fn read(&self, now: u64) -> u64 {
         self.set.1 + (now - self.set.0) * self.percent / 100
     }

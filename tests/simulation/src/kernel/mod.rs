@@ -106,7 +106,7 @@ pub fn boot(seed: u64, members: usize) {
         faults: oracle::Member::default(),
         has_power: true,
         disk: disk::Disk::new(PathBuf::from(format!("m{number}")), &mut random),
-        clock: clock::Clock::default(),
+        clock: clock::Clock::of(number),
     });
     let mut kernel = Kernel {
         now: 0,
