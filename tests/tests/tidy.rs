@@ -4,6 +4,8 @@
 
 #[path = "tidy/basics.rs"]
 mod basics;
+#[path = "tidy/layers.rs"]
+mod layers;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -143,40 +145,6 @@ fn crates_use_only_what_they_may() {
             assert!(!is_banned, "{folder} may not depend on {name}");
         }
     }
-}
-
-/// The modules at the top of a crate that `text` names by a path from `crate`.
-fn top_modules_used(text: &str) -> impl Iterator<Item = &str> {
-    let paths = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-    paths.flat_map(|line| line.split("crate::").skip(1)).flat_map(|path| {
-        let list = path.strip_prefix('{');
-        let names = list.unwrap_or(path).split(',').take(list.map_or(1, |_| usize::MAX));
-        names
-            .filter_map(|name| name.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next())
-    })
-}
-
-#[test]
-fn the_agents_modules_form_no_cycle() {
-    let sources = sources();
-    let mut uses = BTreeSet::new();
-    for (name, text) in &sources {
-        let path = name.strip_prefix("agent/node/src/");
-        let Some(user) = path.and_then(|path| path.split(['/', '.']).next()) else { continue };
-        uses.extend(top_modules_used(text).filter(|used| *used != user).map(|used| (user, used)));
-    }
-    assert!(uses.contains(&("pod", "runtime")), "the agent's imports could not be read");
-    // A use is in no cycle if nobody uses its user, or if what it uses uses nothing.
-    loop {
-        let before = uses.clone();
-        uses.retain(|(user, used)| {
-            before.iter().any(|it| it.1 == *user) && before.iter().any(|it| it.0 == *used)
-        });
-        if uses == before {
-            break;
-        }
-    }
-    assert!(uses.is_empty(), "these uses form a cycle in agent/node: {uses:?}");
 }
 
 #[test]

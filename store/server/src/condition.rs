@@ -1,8 +1,10 @@
-//! What is known to be wrong with this member's disk. Any part may report it; health and the
+//! What is known to be wrong with this member's disk or data. Any part may report it; health and the
 //! watchdog read it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use kijabi_base::tasks::Shutdown;
 use parking_lot::Mutex;
 
 /// What a disk does not complete.
@@ -51,5 +53,40 @@ impl Condition {
 
     pub(crate) fn stall(&self) -> Option<Stall> {
         *self.0.stall.lock()
+    }
+}
+
+/// Whether this member may serve. Cloning shares.
+#[derive(Clone, Debug)]
+pub(crate) struct Integrity(Arc<Verdict>);
+
+#[derive(Debug)]
+struct Verdict {
+    corrupt: AtomicBool,
+    /// Ends what is being served when the data is found to be wrong.
+    serving: Shutdown,
+}
+
+impl Integrity {
+    /// Of a member that stops with `member`.
+    pub(crate) fn new(member: &Shutdown) -> Self {
+        let serving = member.child();
+        Self(Arc::new(Verdict { corrupt: AtomicBool::new(false), serving }))
+    }
+
+    /// Whether the data is known to be wrong.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.0.corrupt.load(Ordering::Acquire)
+    }
+
+    /// Triggered when the member stops, or stops serving because its data is wrong.
+    pub(crate) fn serving(&self) -> Shutdown {
+        self.0.serving.clone()
+    }
+
+    /// The data is wrong: nothing is served any more.
+    pub(crate) fn lost(&self) {
+        self.0.corrupt.store(true, Ordering::Release);
+        self.0.serving.trigger();
     }
 }

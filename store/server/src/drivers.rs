@@ -14,15 +14,15 @@ use kijabi_machine::Machine;
 use tokio::sync::{Notify, watch};
 
 use crate::auto_compaction;
-use crate::consensus::{Applier, Raft};
 use crate::fatal::Fatal;
+use crate::hub::Hub;
 use crate::leases;
 use crate::limits::LOG_BYTES_BEFORE_SNAPSHOT;
 use crate::logging::lines;
 use crate::metrics::Metrics;
-use crate::quota;
+use crate::replication::consensus::{Applier, Raft};
 use crate::store::Store;
-use crate::watch::Hub;
+use crate::store::quota;
 
 /// For how long a step of a compaction may keep writes waiting.
 const STEP_LIMIT: Duration = Duration::from_millis(2);

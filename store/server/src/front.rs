@@ -10,19 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use http::{Request, Response};
-use hyper::body::Incoming;
+use http::Response;
 use kijabi_base::tasks::Shutdown;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tonic::body::Body;
 
 use crate::config::{KeepAlive, SocketOptions, TlsFiles, TlsLimits, suites};
 use crate::ports::hosts;
+pub use crate::serve::handler::{Handler, Stream};
 pub use crate::serve::page;
-use crate::serve::{
-    self, Bound, ClientTls, ListenError, Protocols, Role, ServerTls, Service, Side, TlsError,
-};
+use crate::serve::{self, Bound, ListenError, Protocols, Role, Service};
+use crate::tls::{ClientTls, ServerTls, Side, TlsError};
 use kijabi_base::metrics::process::ProcessMetrics;
 
 /// Why a server cannot listen, or a client cannot connect.
@@ -41,12 +39,6 @@ enum Cause {
     Named { name: String, path: PathBuf },
 }
 
-/// Answers what comes in.
-pub trait Handler: Send + Sync + 'static {
-    /// The answer to one request, gRPC or plain HTTP.
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<Body>>;
-}
-
 /// The certificates of listeners.
 #[derive(Clone, Debug)]
 pub struct ListenerTls(Arc<ServerTls>);
@@ -59,11 +51,6 @@ pub struct Listener(Bound);
 pub struct Connector {
     tls: ClientTls,
 }
-
-/// A connection to a server.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 // === impl ListenerTls ===
 
@@ -149,7 +136,7 @@ impl Connector {
 
 /// Puts etcd's words in the place of the transport's, in an answer that refuses a request.
 pub fn reworded(path: &str, response: Response<Body>) -> Response<Body> {
-    serve::translate(path, response)
+    crate::refusal::translate(path, response)
 }
 
 /// Registers what the kernel says of this process; the result looks again.

@@ -9,8 +9,8 @@ use prost_reflect::DynamicMessage;
 use tokio::io::AsyncReadExt as _;
 use tonic::body::Body;
 
-use crate::consensus::types::{SnapshotMeta, decode};
-use crate::peer::wire;
+use crate::replication::peer::wire;
+use crate::replication::types::{SnapshotMeta, decode};
 use crate::serve::authority::Lenient;
 use crate::serve::calm::Calm;
 use crate::serve::gateway::body::{JsonBody, data};

@@ -11,7 +11,6 @@ use kijabi_disk::small;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 use crate::config::Config;
-use crate::consensus::Peer;
 
 /// A member's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -21,6 +20,20 @@ pub(crate) struct Identity {
     /// Whether it was added to a cluster that existed. Such a member never begins one.
     #[serde(default)]
     pub(crate) joined: bool,
+}
+
+/// A member as the membership knows it: the part of its row in the members' table that the log
+/// decides.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[allow(clippy::struct_field_names, reason = "it is etcd's name")]
+pub(crate) struct Peer {
+    /// Its name, if it is one of the first members. Others tell theirs when they start.
+    pub(crate) name: String,
+    /// Where the other members reach it.
+    pub(crate) peer_urls: Vec<String>,
+    /// Whether it was added to learn only. One that was not is made a voter of Raft's as soon as it
+    /// has caught up (`cluster/voters.rs`), so "no learner" and "voter of Raft's" may differ.
+    pub(crate) learner: bool,
 }
 
 /// Why the identity cannot be told.

@@ -18,19 +18,18 @@ use kijabi_base::tasks;
 use kijabi_machine::{Error as MachineError, LeaseId, Outcome};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{LeaseRenewMany, LeaseRevokeMany};
+use kijabi_proto::etcdserverpb as pb;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::Error;
-use crate::store::Store;
+use crate::replication::port::Lessor;
+use crate::store::{Renewal, Store};
 
 /// How often the leader looks for expired leases, as etcd does.
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// A renewal on its way to the log.
-pub(crate) struct Renewal {
-    pub(crate) id: LeaseId,
-    pub(crate) answer: oneshot::Sender<Result<i64, Error>>,
-}
+/// How long a keep-alive waits between two looks whether this member has become the leader's own
+/// keeper of time.
+const PROMOTION_POLL: Duration = Duration::from_millis(20);
 
 /// The queue's two ends.
 pub(crate) fn queue() -> (mpsc::Sender<Renewal>, mpsc::Receiver<Renewal>) {
@@ -138,5 +137,82 @@ async fn step(store: &Store) -> bool {
             tracing::warn!(%error, "expired leases could not be revoked; trying again");
             false
         }
+    }
+}
+
+/// Renews a lease on the leader, through the log: a renewal that only a deposed leader knew of
+/// would be worth nothing (LEASE-1).
+pub(crate) async fn renew_here(store: &Store, id: LeaseId) -> Result<i64, Error> {
+    if !store.is_leader() {
+        return Err(Error::NotLeader);
+    }
+    as_leader(store, || store.machine().read().may_renew_lease(store.now_ms(), id)).await?;
+    match store.renew(id).await {
+        Ok(ttl) => {
+            store.metrics().lease.renewed();
+            Ok(ttl)
+        }
+        // Renewing twice does no harm, so whoever leads now may be asked.
+        Err(Error::LeaderChanged) => Err(Error::NotLeader),
+        Err(error) => Err(error),
+    }
+}
+
+/// The leader's answer to time to live; a TTL below zero if there is no such lease.
+pub(crate) async fn time_to_live_here(
+    store: &Store,
+    request: &pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, Error> {
+    let answer = as_leader(store, || {
+        let machine = store.machine().read();
+        machine.lease_time_to_live(store.now_ms(), request)
+    });
+    match answer.await {
+        Err(Error::Machine(MachineError::LeaseNotFound)) => {
+            Ok(pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() })
+        }
+        answer => answer,
+    }
+}
+
+/// Asks the keeper of the leases' time. A new leader keeps it only from the moment it has applied
+/// what was before it, so it is asked again for as long as a request may take.
+async fn as_leader<T>(
+    store: &Store,
+    mut ask: impl FnMut() -> Result<T, MachineError>,
+) -> Result<T, Error> {
+    let asking = async {
+        let mut has_caught_up = false;
+        loop {
+            match ask() {
+                // A follower may apply a grant, and answer its client, before the leader has.
+                Err(MachineError::LeaseNotFound) if !has_caught_up => {
+                    store.read_barrier().await?;
+                    has_caught_up = true;
+                }
+                Err(MachineError::NotPrimaryLessor) if store.is_leader() => {
+                    tokio::time::sleep(PROMOTION_POLL).await;
+                }
+                Err(MachineError::NotPrimaryLessor) => return Err(Error::NotLeader),
+                answer => return Ok(answer?),
+            }
+        }
+    };
+    tokio::time::timeout(store.config().request_timeout(), asking)
+        .await
+        .unwrap_or(Err(Error::Timeout))
+}
+
+#[tonic::async_trait]
+impl Lessor for Store {
+    async fn renew(&self, id: LeaseId) -> Result<i64, Error> {
+        renew_here(self, id).await
+    }
+
+    async fn time_to_live(
+        &self,
+        request: &pb::LeaseTimeToLiveRequest,
+    ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
+        time_to_live_here(self, request).await
     }
 }

@@ -5,24 +5,24 @@
 //! go through `store::Store` only; nothing but the apply loop changes the machine.
 
 mod access;
-mod apply_hooks;
 mod auto_compaction;
 pub mod backup;
-mod barrier;
 mod check;
 mod cluster;
 mod condition;
 pub mod config;
-mod consensus;
+mod credentials;
 mod crew;
-mod demise;
 mod drivers;
 mod error;
 mod fatal;
+mod files;
 mod framing;
 pub mod front;
 #[doc(hidden)]
 pub mod fuzz;
+mod hash;
+mod hub;
 mod identity;
 mod integrity;
 mod leases;
@@ -34,17 +34,16 @@ mod metrics;
 #[doc(hidden)]
 pub mod microbench;
 pub mod notify;
-mod outcomes;
-mod peer;
 mod ports;
-mod propose;
-mod quota;
+mod refusal;
 mod repair;
+mod replication;
 mod serve;
 mod service;
+mod standing;
 pub mod status;
 mod store;
-mod transfer;
+mod tls;
 mod watch;
 mod watchdog;
 

@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use kijabi_machine::{KeyRange, RevisionEvents};
 
-use crate::store::EventSink as _;
-use crate::watch::{Hub, Registration};
+use crate::hub::{Hub, Registration};
 
 /// Most revisions a stream picks up at once here.
 const PICK_UP_MAX: usize = 100;

@@ -13,13 +13,11 @@ use tokio::task::JoinHandle;
 use crate::cluster::remote::MembershipPort;
 use crate::config::{Config, TlsFiles};
 use crate::crew::Spawner;
-use crate::front::Handler;
 use crate::logging::lines::{self, Served};
-use crate::peer::PeerPort;
-use crate::serve::{
-    self, Bound, Clients, Endpoints, ListenError, Protocols, Role, ServerTls, Service, Side,
-    TlsError,
-};
+use crate::replication::port::PeerPort;
+use crate::serve::handler::Handler;
+use crate::serve::{self, Bound, Clients, Endpoints, ListenError, Protocols, Role, Service};
+use crate::tls::{ServerTls, Side, TlsError};
 
 /// Why a member cannot listen.
 #[derive(Debug, thiserror::Error)]

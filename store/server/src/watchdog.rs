@@ -5,10 +5,10 @@
 use kijabi_disk::wal::Wal;
 
 use crate::condition::{Condition, Stall};
-use crate::consensus::{Applier, Roster};
 use crate::fatal::Fatal;
+use crate::replication::consensus::{Applier, Roster};
+use crate::replication::transfer;
 use crate::store::Store;
-use crate::transfer;
 
 /// Looks in one election timeout. They are counted instead of the time, so that a process which was
 /// paused does not blame its disk.
@@ -66,7 +66,7 @@ pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, fatal: Fatal) 
         pause = pause.saturating_sub(1);
         if let Some(stall) = stall.filter(|_| leads && pause == 0) {
             pause = HANDOVER_TIMEOUTS * LOOKS;
-            transfer::resign(&store, &stall.to_string()).await;
+            transfer::resign(store.node(), &stall.to_string()).await;
         }
         // The only voter has nobody to repair from, and goes on with what it can still read.
         if let Some(why) = condition.damage()

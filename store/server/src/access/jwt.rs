@@ -64,9 +64,9 @@ pub(crate) struct Jwt {
 
 /// What a good token says.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Claims {
-    pub(super) username: String,
-    pub(super) revision: u64,
+pub(crate) struct Claims {
+    pub(crate) username: String,
+    pub(crate) revision: u64,
 }
 
 impl Jwt {
@@ -106,7 +106,7 @@ impl Jwt {
     }
 
     /// What a token says, if it is good.
-    pub(super) fn verify(&self, token: &str) -> Option<Claims> {
+    pub(crate) fn verify(&self, token: &str) -> Option<Claims> {
         let claims = Token::parse(token).filter(|it| it.is_signed_by(&self.keys))?.claims()?;
         let now = clock::wall_ms() as f64 / 1000.0;
         // A time that is there must be a number; one that is not there sets no bound.

@@ -1,10 +1,9 @@
 //! Who calls, and what that RPC needs of a caller.
 //!
-//! Owns: logins, tokens, passwords, and turning a request's credentials into a [`Caller`]. Must not
+//! Owns: logins, tokens and passwords. Must not
 //! know: what a request asks. A newcomer's trap: while auth is off nobody is asked for a name, so
 //! that nothing here costs anything but the look at one flag.
 
-mod credentials;
 mod jwt;
 mod password;
 mod rpc;
@@ -13,18 +12,14 @@ mod simple;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kijabi_machine::{AuthEvent, Caller};
-use tonic::Request;
+use kijabi_machine::AuthEvent;
 
-pub(crate) use credentials::Credentials;
 pub(crate) use jwt::BadTokenOptions;
 pub(crate) use password::Passwords;
 pub(crate) use rpc::{Need, Rpc};
 pub(crate) use simple::{digest, new_secret};
 
 use crate::config::Config;
-use crate::error::Error;
-use crate::store::Store;
 use jwt::Jwt;
 use simple::SimpleTokens;
 
@@ -37,14 +32,14 @@ pub(crate) struct Access {
     /// A copy of the machine's own, which is behind a lock.
     enabled: AtomicBool,
     /// Whether a client certificate's name counts.
-    certificates: bool,
-    tokens: Tokens,
+    pub(crate) certificates: bool,
+    pub(crate) tokens: Tokens,
     passwords: Passwords,
 }
 
 /// What a login gives.
 #[derive(Debug)]
-enum Tokens {
+pub(crate) enum Tokens {
     /// Nothing: only certificates count.
     None,
     Simple(SimpleTokens),
@@ -126,17 +121,4 @@ impl Default for Access {
             passwords: Passwords::new(password::DEFAULT_COST),
         }
     }
-}
-
-/// The caller of a request, if it may call that RPC at all. Ask after a read barrier, if the
-/// request needs one: the caller's auth revision is then as new as what is read.
-pub(crate) async fn caller<T>(
-    store: &Store,
-    request: &Request<T>,
-    rpc: Rpc,
-) -> Result<Caller, Error> {
-    if rpc.need() == Need::Open || !store.access().enabled() {
-        return Ok(Caller::Anonymous);
-    }
-    Credentials::of(store, request).caller(store, rpc).await
 }

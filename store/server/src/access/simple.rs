@@ -24,7 +24,7 @@ const RESOLUTION: Duration = Duration::from_secs(1);
 type TokenDigest = [u8; 32];
 
 /// The tokens that are good now.
-pub(super) struct SimpleTokens {
+pub(crate) struct SimpleTokens {
     ttl: Duration,
     table: Mutex<Table>,
 }
@@ -74,7 +74,7 @@ impl SimpleTokens {
     }
 
     /// Whose token it is, if it is good; it is then good for its whole time again.
-    pub(super) fn user(&self, secret: &str) -> Option<Arc<str>> {
+    pub(crate) fn user(&self, secret: &str) -> Option<Arc<str>> {
         let (digest, now) = (digest(secret), clock::now());
         let mut table = self.table.lock();
         table.expire(now);

@@ -10,7 +10,7 @@ use kijabi_disk::etcd_wal::Position;
 
 use super::{BackupError, HashCheck, Import, Source};
 use crate::config::Config;
-use crate::consensus::Peer;
+use crate::replication::consensus::Peer;
 
 /// Opens and locks the etcd member in the data directory, if `source` may replace it.
 pub(super) fn admit(config: &Config, source: &Source) -> Result<Source, BackupError> {

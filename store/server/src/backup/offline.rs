@@ -17,14 +17,14 @@ use parking_lot::RwLock;
 
 use super::client::{Saved, finish};
 use super::{BackupError, write_database};
-use crate::apply_hooks::ApplyHooks;
 use crate::config::{Config, ETCD_VERSION};
-use crate::consensus::Applier;
+use crate::files::Files;
+use crate::hub::Hub;
 use crate::identity::{self, Identity};
 use crate::metrics::Metrics;
-use crate::outcomes::Outcomes;
-use crate::repair::Files;
-use crate::watch::Hub;
+use crate::replication::apply_hooks::ApplyHooks;
+use crate::replication::consensus::Applier;
+use crate::replication::outcomes::Outcomes;
 
 /// Writes a snapshot of the stopped member in `data_dir` to the file `to`.
 pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Saved, BackupError> {

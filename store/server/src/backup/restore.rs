@@ -23,8 +23,9 @@ use super::import::{Filled, fill};
 use super::snapshot_file::hex;
 use super::{BackupError, Source, in_place, takeover};
 use crate::config::{self, Config, Parsed};
-use crate::consensus::{Peer, seed};
+pub(crate) use crate::files::PLACE;
 use crate::identity::{self, Identity};
+use crate::replication::consensus::{Peer, seed};
 
 /// The member to make.
 #[derive(Clone, Debug)]
@@ -69,8 +70,6 @@ pub struct Restored {
 
 /// Where a member is made before it gets its place, [`PLACE`], in the same data folder.
 pub(crate) const STAGING: &str = "member.new";
-/// The folder of the member in its data folder.
-pub(crate) const PLACE: &str = "member";
 
 /// Who begins the new cluster.
 pub(super) struct Founders {

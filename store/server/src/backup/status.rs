@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 use prost::Message as _;
 
 use super::{BackupError, SnapshotFile};
-use crate::service::hash_kv;
+use crate::hash::hash_kv;
 
 /// What `status` tells.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]

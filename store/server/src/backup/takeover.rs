@@ -19,8 +19,8 @@ use kijabi_machine::exchange::Bucket;
 use super::restore::{Founders, PLACE, Raise, STAGING, build, fingerprint};
 use super::{BackupError, HashCheck, Import, Restored, Source, in_place};
 use crate::config::Config;
-use crate::consensus::Peer;
 use crate::identity::{self, Identity};
+use crate::replication::consensus::Peer;
 
 /// What etcd's folder `member` is called afterwards; a number follows if that is taken.
 pub(crate) const KEPT: &str = "member.etcd";

@@ -10,11 +10,11 @@ use kijabi_base::clock;
 
 use super::check::Facts;
 use super::{Changed, Cluster, RETRY};
-use crate::consensus::{Peer, Roster, RosterError};
 use crate::identity;
 use crate::limits::LEADER_TRANSFER_TIMEOUTS_MAX;
+use crate::replication::consensus::{Peer, Roster, RosterError};
+use crate::replication::transfer;
 use crate::status::EtcdError;
-use crate::transfer;
 
 /// A change of members. URLs are checked (`check::peer_urls`).
 #[derive(Clone, Debug, PartialEq, Eq)]

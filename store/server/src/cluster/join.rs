@@ -14,8 +14,8 @@ use kijabi_proto::etcdserverpb as pb;
 
 use super::remote::Remote;
 use crate::config::{Config, resolve};
+use crate::files::{Files, Record};
 use crate::identity::{self, Identity, IdentityError};
-use crate::repair::{Files, Record};
 
 /// How long one URL may take to answer a member that joins, etcd's.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);

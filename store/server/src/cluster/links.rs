@@ -11,7 +11,7 @@ use std::time::Duration;
 use kijabi_base::clock::Instant;
 
 use super::check::HEALTH_INTERVAL;
-use crate::consensus::Roster;
+use crate::replication::consensus::Roster;
 
 /// The moments.
 #[derive(Debug)]

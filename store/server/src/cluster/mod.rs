@@ -13,7 +13,6 @@ mod change;
 mod check;
 pub(crate) mod departure;
 pub(crate) mod downgrade;
-pub(crate) mod force;
 pub(crate) mod join;
 mod links;
 mod quorum;
@@ -35,10 +34,10 @@ pub(crate) use check::peer_urls;
 use links::Links;
 use remote::Remote;
 
-use crate::consensus::Raft;
 use crate::fatal::Fatal;
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
-use crate::peer::Peers;
+use crate::replication::consensus::Raft;
+use crate::replication::peer::Peers;
 use crate::status::EtcdError;
 use crate::store::Store;
 
@@ -154,7 +153,7 @@ impl Cluster {
 /// Starts what goes on without being asked; it ends with `halt`.
 pub(crate) fn run(cluster: &Cluster, changes: watch::Receiver<()>, halt: &Shutdown, fatal: &Fatal) {
     spawn_until("voters", halt.clone(), voters::run(cluster.clone(), changes));
-    spawn_until("quorum", halt.clone(), quorum::watch(cluster.0.store.clone()));
+    spawn_until("quorum", halt.clone(), quorum::watch(cluster.0.store.node().clone()));
     let departure = departure::watch(cluster.clone(), fatal.clone());
     spawn_until("departure", halt.clone(), departure);
     spawn_until("cluster-version", halt.clone(), downgrade::run(cluster.0.store.clone()));

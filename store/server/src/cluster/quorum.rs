@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use kijabi_base::clock::{self, Instant};
 
-use crate::consensus::Roster;
-use crate::store::Store;
+use crate::replication::consensus::Roster;
+use crate::replication::node::Node;
 
 /// Between two looks. A state is reported when two looks in a row agree, so an election is not.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -51,17 +51,17 @@ impl Reporter {
 }
 
 /// Runs until the member stops.
-pub(super) async fn watch(store: Store) {
+pub(super) async fn watch(node: Node) {
     let mut reporter = Reporter::new(clock::now());
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let seen = Roster::look(store.route().raft());
+        let seen = Roster::look(node.route.raft());
         // A joiner may hold a membership that is history.
-        if !seen.peers.contains_key(&store.member_id()) {
+        if !seen.peers.contains_key(&node.id()) {
             continue;
         }
-        let missing = missing(&store, &seen).await;
-        let has_leader = store.standing().leader != 0;
+        let missing = missing(&node, &seen).await;
+        let has_leader = node.standing().leader != 0;
         let state = State { has_leader, missing: missing.keys().copied().collect() };
         if reporter.is_due(&state, clock::now()) {
             report(
@@ -74,12 +74,12 @@ pub(super) async fn watch(store: Store) {
 }
 
 /// The other voters that do not answer, each with its name, its address and the error.
-async fn missing(store: &Store, seen: &Roster) -> BTreeMap<u64, String> {
-    let others = seen.voters.iter().copied().filter(|id| *id != store.member_id());
+async fn missing(node: &Node, seen: &Roster) -> BTreeMap<u64, String> {
+    let others = seen.voters.iter().copied().filter(|id| *id != node.id());
     let asked = others.map(|id| async move {
-        let error = store.route().to(id)?.ping(PING_TIMEOUT).await.err()?;
-        store.route().activity().refused(id, &error);
-        let name = store.machine().read().member(id).map(|row| row.name.clone());
+        let error = node.route.to(id)?.ping(PING_TIMEOUT).await.err()?;
+        node.route.activity().refused(id, &error);
+        let name = node.machine.read().member(id).map(|row| row.name.clone());
         let (name, urls) = (name.unwrap_or_default(), seen.peers.get(&id)?.peer_urls.join(","));
         Some((id, format!("{name} ({id:x}) at {urls}: {}", error.message())))
     });

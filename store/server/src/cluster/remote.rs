@@ -20,10 +20,9 @@ use tonic::{Code, Request, Response, Status};
 use tower::Service as _;
 
 use super::{Attempt, Change, Changed, Cluster, peer_urls};
-use crate::peer::admit::check_version;
-use crate::peer::client::{call, never_sent, versioned};
-use crate::peer::connect::{Dial, Patience, channel};
-use crate::service::cluster::{from_wire, to_wire};
+use crate::replication::peer::admit::check_version;
+use crate::replication::peer::client::{call, never_sent, versioned};
+use crate::replication::peer::connect::{Dial, Patience, channel};
 use crate::status::EtcdError;
 
 /// The way to other members by their URLs alone. Cloning shares.
@@ -87,6 +86,28 @@ impl Remote {
             Ok(Err(status)) => Attempt::Failed(status),
             Err(_elapsed) => Attempt::Failed(EtcdError::Timeout.into()),
         }
+    }
+}
+
+/// A member as clients see it.
+pub(crate) fn to_wire(member: wire::MemberAttributes) -> pb::Member {
+    pb::Member {
+        id: member.id,
+        name: member.name,
+        peer_ur_ls: member.peer_urls,
+        client_ur_ls: member.client_urls,
+        is_learner: member.is_learner,
+    }
+}
+
+/// A member as the members' table has it.
+fn from_wire(member: pb::Member) -> wire::MemberAttributes {
+    wire::MemberAttributes {
+        id: member.id,
+        name: member.name,
+        client_urls: member.client_ur_ls,
+        peer_urls: member.peer_ur_ls,
+        is_learner: member.is_learner,
     }
 }
 

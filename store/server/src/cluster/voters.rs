@@ -11,8 +11,8 @@ use kijabi_base::clock::{self, Instant};
 use tokio::sync::watch;
 
 use super::Cluster;
-use crate::consensus::{Roster, RosterError};
 use crate::limits::VOTER_LAG_ENTRIES_MAX;
+use crate::replication::consensus::{Roster, RosterError};
 
 /// Between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -136,7 +136,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::consensus::Peer;
+    use crate::replication::consensus::Peer;
 
     const LIMIT: Duration = Duration::from_secs(1);
 

@@ -9,19 +9,16 @@
 pub(crate) mod scrub;
 mod verdict;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
-use kijabi_base::tasks::Shutdown;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 
 use crate::config::Config;
 use crate::logging::lines;
-use crate::peer::Route;
+use crate::replication::consensus::Roster;
+use crate::replication::route::Route;
 use crate::store::Store;
 use verdict::{Verdict, judge, judge_learner};
 
@@ -29,43 +26,6 @@ use verdict::{Verdict, judge, judge_learner};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long another member may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-
-/// Whether this member may serve. Cloning shares.
-#[derive(Clone, Debug)]
-pub(crate) struct Integrity(Arc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    corrupt: AtomicBool,
-    /// Ends what is being served when the data is found to be wrong.
-    serving: Shutdown,
-}
-
-// === impl Integrity ===
-
-impl Integrity {
-    /// Of a member that stops with `member`.
-    pub(crate) fn new(member: &Shutdown) -> Self {
-        let serving = member.child();
-        Self(Arc::new(Inner { corrupt: AtomicBool::new(false), serving }))
-    }
-
-    /// Whether the data is known to be wrong.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.0.corrupt.load(Ordering::Acquire)
-    }
-
-    /// Triggered when the member stops, or stops serving because its data is wrong.
-    pub(crate) fn serving(&self) -> Shutdown {
-        self.0.serving.clone()
-    }
-
-    /// The data is wrong: nothing is served any more.
-    fn lost(&self) {
-        self.0.corrupt.store(true, Ordering::Release);
-        self.0.serving.trigger();
-    }
-}
 
 /// What the comparison works with.
 pub(crate) struct Comparison {
@@ -116,9 +76,7 @@ impl Comparison {
 
     /// How many voters there are, and the ids of the other ones.
     fn voters(&self) -> (usize, Vec<u64>) {
-        let metrics = self.route.raft().metrics();
-        let seen = metrics.borrow_watched();
-        let voters: Vec<u64> = seen.membership_config.voter_ids().collect();
+        let voters = Roster::look(self.route.raft()).voters;
         let own = self.store.member_id();
         let others = voters.iter().copied().filter(|id| *id != own).collect();
         (voters.len(), others)

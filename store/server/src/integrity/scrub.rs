@@ -9,7 +9,7 @@ use kijabi_disk::state::is_damage;
 use kijabi_disk::wal::Wal;
 use kijabi_machine::state::StateError;
 
-use crate::consensus::Applier;
+use crate::replication::consensus::Applier;
 use crate::store::Store;
 
 /// Before the first pass, and between later ones, unless `--corrupt-check-time` says otherwise.

@@ -9,12 +9,12 @@ use super::folder::FolderError;
 use crate::access::BadTokenOptions;
 use crate::backup::takeover::TakeoverError;
 use crate::cluster::departure;
-use crate::consensus::ConsensusError;
 use crate::error::Error;
 use crate::fatal::MemberError;
+use crate::files::FilesError;
 use crate::identity::IdentityError;
 use crate::ports::PortError;
-use crate::repair::FilesError;
+use crate::replication::consensus::ConsensusError;
 
 /// Why a member did not start: one clear line, exit code 1.
 #[derive(Debug, thiserror::Error)]

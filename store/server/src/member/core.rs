@@ -13,21 +13,26 @@ use tokio::sync::watch;
 
 use super::opened::Opened;
 use super::running::Parts;
-use crate::barrier::{self, Barrier};
 use crate::cluster::{self, Cluster};
-use crate::consensus::{self, Applier, Follow, LogStore};
-use crate::demise::Demise;
 use crate::drivers::{self, DatabaseSize};
 use crate::fatal::Fatal;
+use crate::hub::Hub;
 use crate::integrity::{Comparison, scrub};
 use crate::leases;
 use crate::logging::lines;
 use crate::metrics::Metrics;
-use crate::peer::{Contact, PeerPort, PeerPortParts, Route, Streams};
-use crate::propose::{self, Carrier};
-use crate::store::{Standing, Store, StoreParts};
-use crate::watch::Hub;
-use crate::{transfer, watchdog};
+use crate::replication::barrier::{self, Barrier};
+use crate::replication::consensus::{self, Applier, Follow, LogStore};
+use crate::replication::demise::Demise;
+use crate::replication::node::Node;
+use crate::replication::peer::{Contact, Streams};
+use crate::replication::port::{PeerPort, PeerPortParts};
+use crate::replication::propose::{self, Carrier};
+use crate::replication::route::Route;
+use crate::replication::transfer;
+use crate::standing::Standing;
+use crate::store::{Store, StoreParts};
+use crate::watchdog;
 
 /// What the services need.
 pub(super) struct Core {
@@ -60,7 +65,6 @@ impl Core {
         let (store, size) = run_store(&opened, &contact, shutdown, &halt, fatal);
         run_monitors(&opened, &store, &halt, fatal);
         let Opened {
-            identity,
             data,
             wal,
             raft,
@@ -88,13 +92,14 @@ impl Core {
         );
         tasks::spawn_until("demise", halt.clone(), demise.clone().watch());
         let peers = PeerPort::new(PeerPortParts {
-            identity,
             log: LogStore::new(wal.clone()),
             applier: applier.clone(),
             awaited: network.awaited,
             rollbacks: network.rollbacks,
             precedence: network.precedence,
-            store: store.clone(),
+            node: store.node().clone(),
+            integrity: store.integrity().clone(),
+            lessor: Box::new(store.clone()),
             contact,
             streams,
             demise,
@@ -133,15 +138,20 @@ fn run_store(
     let standing = watch::Sender::new(Standing::default());
     let compacted = watch::Sender::new(machine.read().compaction_finished());
     let (carrier, barrier) = ways(opened, &standing);
+    let node = Node {
+        identity: *identity,
+        route: carrier.route.clone(),
+        machine: Arc::clone(machine),
+        standing: standing.subscribe(),
+        condition: opened.network.condition.clone(),
+        election_timeout: config.election_timeout,
+    };
     let store = Store::new(StoreParts {
         config: Arc::clone(config),
-        cluster_id: identity.cluster_id,
-        member_id: identity.member_id,
-        machine: Arc::clone(machine),
+        node,
         proposals,
         barriers,
         renewals,
-        standing: standing.subscribe(),
         applied: hooks.watch_applied(),
         compacted: compacted.subscribe(),
         started: opened.started,
@@ -149,7 +159,6 @@ fn run_store(
         metrics: Arc::clone(metrics),
         access: hooks.access(),
         shutdown: shutdown.clone(),
-        condition: opened.network.condition.clone(),
     });
     // They run with Raft: there is one of them for each write or read, and nothing beside.
     let crew = opened.crew.spawner();
@@ -208,7 +217,7 @@ fn run_monitors(opened: &Opened, store: &Store, halt: &Shutdown, fatal: &Fatal) 
     let is_fit = move || shared.may_lead();
     let timer = consensus::election::run(raft.clone(), precedence, config.pre_vote, is_fit);
     tasks::spawn_until("election-timer", halt.clone(), timer);
-    tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.clone()));
+    tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.node().clone()));
     let watching = watchdog::run(store.clone(), wal.clone(), applier.clone(), fatal.clone());
     tasks::spawn_until("watchdog", halt.clone(), watching);
     let scrubbing = scrub::run(store.clone(), wal.clone(), applier.clone());

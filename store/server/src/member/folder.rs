@@ -14,8 +14,9 @@ use super::cause::Cause;
 use crate::backup::takeover::{self, KEPT};
 use crate::backup::{PLACE, STAGING};
 use crate::config::Config;
+use crate::files::{ASIDE, Files};
 use crate::identity::{self, IdentityError};
-use crate::repair::{ASIDE, Contacts, Files};
+use crate::repair::Contacts;
 
 /// A folder that no member starts on; the text says what to do.
 #[derive(Debug, thiserror::Error)]

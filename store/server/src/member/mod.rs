@@ -21,9 +21,10 @@ use self::running::{Addresses, Running};
 use crate::config::Config;
 use crate::error::Error;
 use crate::fatal::MemberError;
-use crate::peer::connect;
+use crate::files::FilesError;
 use crate::ports::Ports;
-use crate::repair::{self, FilesError, Outcome};
+use crate::repair::{self, Outcome};
+use crate::replication::peer::connect;
 use crate::store::Store;
 
 /// A running member. Dropping it does not stop it: call [`Member::shutdown`].

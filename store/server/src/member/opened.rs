@@ -13,29 +13,29 @@ use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
-use openraft::storage::RaftLogStorage as _;
 use parking_lot::RwLock;
 
 use super::cause::Cause;
 use super::folder;
 use crate::access::Access;
-use crate::apply_hooks::ApplyHooks;
+use crate::cluster::join;
 use crate::cluster::remote::Remote;
-use crate::cluster::{force, join};
 use crate::config::{Config, ETCD_VERSION};
-use crate::consensus::types::Vote;
-use crate::consensus::{self, Applier, LogStore, Network, Raft, RaftParts};
 use crate::crew::RunningCrew;
+use crate::files::{Checked, Files, FilesError, Floor};
+use crate::hub::Hub;
 use crate::identity::{self, Identity};
 use crate::logging::lines;
 use crate::metrics::Metrics;
-use crate::outcomes::Outcomes;
-use crate::peer::connect::{self, Dial, Patience};
-use crate::peer::{Activity, Peers};
 use crate::ports::{PortError, hosts};
-use crate::repair::{Checked, Files, FilesError, Floor};
-use crate::serve::{self, ClientTls};
-use crate::watch::Hub;
+use crate::replication::apply_hooks::ApplyHooks;
+use crate::replication::consensus::{self, Applier, LogStore, Network, Raft, RaftParts};
+use crate::replication::force;
+use crate::replication::outcomes::Outcomes;
+use crate::replication::peer::connect::{self, Dial, Patience};
+use crate::replication::peer::{Activity, Peers};
+use crate::serve;
+use crate::tls::ClientTls;
 use crate::watchdog::collect_damage;
 
 /// What is on disk, opened, and Raft running on it.
@@ -108,7 +108,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let network =
         Network::new(peers.clone(), Arc::clone(&metrics), log.clone(), config.election_timeout);
     if let Some(floor) = floor {
-        respect(floor, &network).await?;
+        network.respect(floor.term, floor.last()).await?;
     }
     let member_id = identity.member_id;
     let parts = RaftParts { member_id, network: network.clone(), log, applier: applier.clone() };
@@ -170,16 +170,6 @@ fn open_state(
     let state = Arc::new(state);
     let machine = Machine::open(Arc::clone(&state) as _, settings)?;
     Ok((home, state, machine))
-}
-
-/// Makes a member that is being repaired keep what it may have promised before.
-async fn respect(floor: Floor, network: &Network) -> std::io::Result<()> {
-    const NOBODY: u64 = 0;
-    network.rollbacks.set_aside(floor.last());
-    if network.log.vote()?.is_none_or(|vote| vote.leader_id.term < floor.term) {
-        network.log.clone().save_vote(&Vote::new(floor.term, NOBODY)).await?;
-    }
-    Ok(())
 }
 
 /// How other members are reached, from the address `local`.

@@ -12,7 +12,6 @@ use kijabi_disk::wal::Wal;
 use kijabi_machine::Caller;
 use kijabi_proto::command::MemberAttributes;
 use kijabi_proto::command::command::Request;
-use openraft::RaftMetrics;
 use tokio::task::JoinHandle;
 
 use super::cause::Cause;
@@ -20,17 +19,19 @@ use super::core::Core;
 use super::{folder, opened};
 use crate::cluster::remote::MembershipPort;
 use crate::config::Config;
-use crate::consensus::{Applier, LogStore, Raft, TypeConfig};
 use crate::crew::RunningCrew;
 use crate::error::Error;
 use crate::fatal::Fatal;
+use crate::files::{Files, FilesError};
 use crate::limits::STATE_CLOSE_WAIT_MAX;
 use crate::logging::lines;
 use crate::ports::Ports;
-use crate::repair::{Contacts, Files, FilesError};
+use crate::repair::Contacts;
+use crate::replication::consensus::{Applier, LogStore, Raft};
+use crate::replication::transfer;
 use crate::serve::{Bound, Clients, Endpoints, Grpc};
 use crate::store::Store;
-use crate::{transfer, watchdog};
+use crate::watchdog;
 
 /// A member that serves.
 pub(super) struct Running {
@@ -139,7 +140,7 @@ impl Running {
 
     /// Hands the lead over and stops. Returns the damage that was found, if a repair may follow.
     pub(super) async fn stop(self) -> Option<String> {
-        transfer::before_stop(self.store()).await;
+        transfer::before_stop(self.store().node()).await;
         stop(self.parts).await
     }
 }
@@ -246,20 +247,6 @@ async fn announce(store: &Store, config: &Config, client_urls: &[String]) -> Res
         }
     }
     lines::published(&attributes, store.header(0).cluster_id, config.request_timeout());
-    await_vote(store).await;
+    store.route().await_vote(config.request_timeout()).await;
     Ok(())
-}
-
-/// Waits until a member that was added to vote does, so that whoever sees it ready may take another
-/// one down. One that does not catch up in time serves all the same.
-async fn await_vote(store: &Store) {
-    let votes = |seen: &RaftMetrics<TypeConfig>| {
-        let membership = seen.membership_config.membership();
-        let only_learns = membership.get_node(&seen.id).is_none_or(|peer| peer.learner);
-        only_learns || membership.voter_ids().any(|voter| voter == seen.id)
-    };
-    let limit = store.config().request_timeout();
-    if store.route().raft().wait(Some(limit)).metrics(votes, "it votes").await.is_err() {
-        tracing::warn!("the member serves, but is not counted for the quorum yet");
-    }
 }

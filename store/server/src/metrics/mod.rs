@@ -9,6 +9,7 @@ pub(crate) mod lease;
 pub(crate) mod mvcc;
 pub(crate) mod peers;
 pub(crate) mod rpc;
+pub(crate) mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +23,8 @@ use prometheus::{
 
 use crate::config::Config;
 use crate::logging::lines;
-use crate::store::Standing;
-use crate::watch::Tally;
+use crate::metrics::tally::Tally;
+use crate::standing::Standing;
 use condition::ConditionMetrics;
 use disk::DiskMetrics;
 use kijabi_base::metrics::process::ProcessMetrics;

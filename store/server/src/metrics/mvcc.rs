@@ -12,7 +12,7 @@ use kijabi_proto::mvccpb::event::EventType;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge, Registry};
 
 use super::{counter, exponential, gauge, histogram, labelled_histogram};
-use crate::watch::Tally;
+use crate::metrics::tally::Tally;
 
 /// The collectors.
 #[derive(Debug)]

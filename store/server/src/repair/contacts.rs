@@ -7,9 +7,9 @@ use kijabi_base::tasks;
 use kijabi_disk::small;
 use tokio::sync::watch;
 
-use super::files::Files;
-use crate::consensus::{Raft, Roster};
+use crate::files::Files;
 use crate::identity::Identity;
+use crate::replication::consensus::{Raft, Roster};
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Contacts {

@@ -1,14 +1,12 @@
 //! Self-repair of a member whose files are damaged.
 //!
 //! The member leaves Raft and changes nothing until other voters have shown that they have its data
-//! (`survey.rs`). Then it sets its files aside (`record.rs`), starts empty under its old id, and is
+//! (`survey.rs`). Then it sets its files aside (`files/`), starts empty under its old id, and is
 //! caught up by the leader like a new member.
 // Differs from etcd: there an operator removes such a member and adds a new one.
 
 mod contacts;
-mod files;
 mod notice;
-mod record;
 mod survey;
 
 use std::io;
@@ -19,21 +17,19 @@ use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Inspection, WalOptions};
 
 pub(crate) use contacts::Contacts;
-pub(crate) use files::{Checked, Files, FilesError};
-pub(crate) use record::{ASIDE, Record};
-pub(crate) use survey::Floor;
 use survey::{Removed, Survey};
 
 use crate::cluster::join;
 use crate::cluster::remote::Remote;
 use crate::config::{Config, ETCD_VERSION};
-use crate::consensus::types::{Vote, decode};
 use crate::crew::RunningCrew;
+use crate::files::{Files, Floor};
 use crate::identity;
 use crate::metrics::Metrics;
-use crate::peer::connect::{Dial, Patience};
-use crate::peer::{Activity, Peers};
 use crate::ports::Ports;
+use crate::replication::peer::connect::{Dial, Patience};
+use crate::replication::peer::{Activity, Peers};
+use crate::replication::types::{Vote, decode};
 
 /// How the wait for the other members ended.
 pub(crate) enum Outcome {

@@ -8,9 +8,9 @@ use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::front::Handler;
 use crate::metrics::Metrics;
 use crate::serve::Grpc;
+use crate::serve::handler::Handler;
 use crate::serve::page::{TEXT, respond};
 use crate::status::EtcdError;
 

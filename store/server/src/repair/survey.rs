@@ -9,31 +9,16 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kijabi_base::clock;
-use kijabi_disk::wal;
 
 use super::contacts::Contacts;
 use crate::cluster::remote::Remote;
-use crate::consensus::election::VOTE_TIMEOUTS;
-use crate::consensus::types::{LogId, Vote, from_disk_id};
-use crate::peer::Peers;
+use crate::files::Floor;
+use crate::replication::consensus::election::VOTE_TIMEOUTS;
+use crate::replication::peer::Peers;
+use crate::replication::types::{LogId, Vote};
 
 /// Between two log lines while it waits.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Upper bounds of what a member may have promised before its data was set aside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Floor {
-    /// It votes only in later terms, and follows no leader of an earlier one.
-    pub(crate) term: u64,
-    /// The term and index of an entry. It helps elect nobody whose log ends before it.
-    pub(super) last: (u64, u64),
-}
-
-impl Floor {
-    pub(crate) fn last(self) -> LogId {
-        from_disk_id(wal::LogId { term: self.last.0, index: self.last.1 })
-    }
-}
 
 /// The vote and the last entry of each other voter; `None` for one that has not answered.
 type Answers = BTreeMap<u64, Option<(Vote, Option<LogId>)>>;
@@ -127,6 +112,7 @@ impl Survey {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn floor(term: u64, index: u64) -> Floor {

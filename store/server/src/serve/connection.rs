@@ -7,7 +7,6 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -17,33 +16,23 @@ use kijabi_base::tasks::Shutdown;
 
 use super::authority::Lenient;
 use super::calm::Calm;
+use super::handler::Stream;
 use super::listener::Peer;
 use super::stream_body::StreamBody;
-use super::tls::{self, Handshakes, PeerIdentity, ServerTls};
 use super::{Arrival, Service};
 use crate::crew::{Crew, Spawner};
-use crate::front::Stream;
 use crate::limits::{
     H2_HEADER_BYTES_MAX, H2_PENDING_RESETS_MAX, H2_RESETS_BY_ERROR_MAX, H2_SEND_BUFFER_BYTES,
     H2_STREAMS_MAX,
 };
+use crate::service::Connection;
+use crate::tls::{self, Handshakes, PeerIdentity, ServerTls};
 
 /// Time a client has for the head of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control: room for one large request on a stream, and for several on a connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-
-/// Which connection a request came on; in the extensions of each request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Connection(pub(crate) u64);
-
-impl Connection {
-    fn next() -> Self {
-        static LAST: AtomicU64 = AtomicU64::new(0);
-        Self(LAST.fetch_add(1, Ordering::Relaxed) + 1)
-    }
-}
 
 /// Serves a connection until its end, or until the member stops.
 pub(super) async fn serve(

@@ -27,13 +27,15 @@ use tonic::{Code, Status};
 use tower::Service as _;
 
 use super::counted::{self, Received, Sent};
-use super::{refusal, txns, unary};
+use super::{txns, unary};
 use crate::cluster::Cluster;
-use crate::consensus::Applier;
 use crate::drivers::DatabaseSize;
+use crate::hub::Hub;
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::metrics::rpc::Call;
+use crate::refusal;
+use crate::replication::consensus::Applier;
 use crate::service;
 use crate::service::auth::AuthService;
 use crate::service::cluster::ClusterService;
@@ -46,7 +48,6 @@ use crate::service::maintenance::MaintenanceService;
 use crate::service::recipe::Recipe;
 use crate::service::watch::WatchService;
 use crate::store::Store;
-use crate::watch::Hub;
 
 /// All services. Cloning shares.
 #[derive(Clone)]

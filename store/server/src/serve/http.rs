@@ -13,9 +13,9 @@ use super::health::{Health, Probe};
 use super::page::{TEXT, method_not_allowed, not_found, respond};
 use crate::config::ETCD_VERSION;
 use crate::metrics::Metrics;
+use crate::metrics::tally::Tally;
 use crate::service::cluster::member_list;
 use crate::store::Store;
-use crate::watch::Tally;
 
 /// The endpoints of one member.
 pub(crate) struct Endpoints {

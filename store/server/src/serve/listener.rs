@@ -16,9 +16,9 @@ use rustix::net::RecvFlags;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
-use super::tls::ServerTls;
 use crate::config::SocketOptions;
 use crate::limits::UNSENT_BYTES_MAX;
+use crate::tls::ServerTls;
 
 /// An address that cannot be listened on; the text is etcd's.
 #[derive(Debug, thiserror::Error)]

@@ -12,43 +12,37 @@ mod connection;
 mod counted;
 pub(crate) mod gateway;
 mod grpc;
+pub(crate) mod handler;
 mod health;
 mod http;
 mod listener;
 pub(crate) mod offered;
 pub mod page;
-mod refusal;
 mod stream_body;
-mod tls;
 mod txns;
 mod unary;
 
 pub(crate) use clients::Clients;
-pub(crate) use connection::Connection;
 pub(crate) use grpc::Grpc;
 pub(crate) use http::Endpoints;
 pub(crate) use listener::{Bound, ListenError, bind, is_secure};
-pub(crate) use refusal::{reword, translate};
-#[allow(unused_imports, reason = "for authentication")]
-pub(crate) use tls::PeerIdentity;
-pub(crate) use tls::{ClientTls, ServerTls, Side, TlsError, words};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{Response, StatusCode};
+use ::http::{Method, Response, StatusCode};
 use hyper::body::Incoming;
 use kijabi_base::limits::CLIENT_CONNECTIONS_MAX;
 use kijabi_base::tasks::{self, Shutdown};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 
+use self::handler::Handler;
 use crate::cluster::remote::MembershipPort;
 use crate::config::KeepAlive;
 use crate::crew::Spawner;
-use crate::front::Handler;
-use crate::peer::PeerPort;
-use tls::Handshakes;
+use crate::replication::port::PeerPort;
+use crate::tls::Handshakes;
 
 /// How long connections may finish what they are doing when the member stops.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -119,7 +113,9 @@ impl Service {
             Role::Members(_, _, membership, _) if MembershipPort::is_for(&request) => {
                 Box::pin(membership.answer(request)).await
             }
-            Role::Members(_, peers, ..) if PeerPort::is_for(&request) => {
+            Role::Members(_, peers, ..)
+                if request.method() == Method::POST && Grpc::is_for(&request) =>
+            {
                 Box::pin(peers.answer(request)).await
             }
             Role::Members(endpoints, ..) => {

@@ -18,9 +18,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::counted::Sent;
-use super::refusal;
 use crate::framing::{self, PREFIX_BYTES, framed};
 use crate::metrics::rpc::{Call, MethodMetrics};
+use crate::refusal;
 use crate::service;
 
 /// Whether the call can be answered here.

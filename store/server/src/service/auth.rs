@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 use super::guard::{Learner, admit};
 use super::{mismatch, stamp};
 use crate::access::{self, Rpc};
+use crate::credentials;
 use crate::error::Error;
 use crate::store::Store;
 
@@ -38,14 +39,14 @@ impl AuthService {
     /// Lets a change in and says for whom it is.
     async fn change<T>(&self, request: &Request<T>, rpc: Rpc) -> Result<Caller, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        Ok(access::caller(&self.store, request, rpc).await?)
+        Ok(credentials::caller(&self.store, request, rpc).await?)
     }
 
     /// Lets a look in: at what was there when it was asked for, or later.
     async fn look<T>(&self, request: &Request<T>, rpc: Rpc) -> Result<Caller, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         self.store.read_barrier().await?;
-        Ok(access::caller(&self.store, request, rpc).await?)
+        Ok(credentials::caller(&self.store, request, rpc).await?)
     }
 
     /// Puts a change through the log.

@@ -3,14 +3,15 @@
 //! Owns: the members' form on the wire. Must not know: Raft. A newcomer's trap: etcd leaves the
 //! revision out of the headers of this service.
 
-use kijabi_proto::command::MemberAttributes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::cluster_server::Cluster as Service;
 use tonic::{Request, Response, Status};
 
 use super::guard::{Learner, admit};
-use crate::access::{self, Rpc};
+use crate::access::Rpc;
+use crate::cluster::remote::to_wire;
 use crate::cluster::{Change, Changed, Cluster, peer_urls};
+use crate::credentials;
 use crate::store::Store;
 
 /// The service.
@@ -27,7 +28,7 @@ impl ClusterService {
 
     async fn admit<T>(&self, request: &Request<T>, rpc: Rpc) -> Result<(), Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        access::caller(&self.store, request, rpc).await?;
+        credentials::caller(&self.store, request, rpc).await?;
         Ok(())
     }
 
@@ -39,28 +40,6 @@ impl ClusterService {
     #[allow(clippy::unnecessary_wraps, reason = "responses hold it so")]
     fn header(&self) -> Option<pb::ResponseHeader> {
         Some(self.store.header(0))
-    }
-}
-
-/// A member as clients see it.
-pub(crate) fn to_wire(member: MemberAttributes) -> pb::Member {
-    pb::Member {
-        id: member.id,
-        name: member.name,
-        peer_ur_ls: member.peer_urls,
-        client_ur_ls: member.client_urls,
-        is_learner: member.is_learner,
-    }
-}
-
-/// A member as the members' table has it.
-pub(crate) fn from_wire(member: pb::Member) -> MemberAttributes {
-    MemberAttributes {
-        id: member.id,
-        name: member.name,
-        client_urls: member.client_ur_ls,
-        peer_urls: member.peer_ur_ls,
-        is_learner: member.is_learner,
     }
 }
 
@@ -80,7 +59,7 @@ impl Service for ClusterService {
         if request.get_ref().linearizable {
             self.store.read_barrier().await?;
         }
-        access::caller(&self.store, &request, Rpc::MemberList).await?;
+        credentials::caller(&self.store, &request, Rpc::MemberList).await?;
         let members = member_list(&self.store);
         Ok(Response::new(pb::MemberListResponse { header: self.header(), members }))
     }

@@ -24,7 +24,7 @@ use super::recipe::{
     single, without_code,
 };
 use super::{Responses, until_stopped};
-use crate::watch::Registration;
+use crate::hub::Registration;
 
 const NO_LEADER: &str = "election: no leader";
 const NOT_LEADER: &str = "election: not leader";

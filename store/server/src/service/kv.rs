@@ -16,8 +16,9 @@ use tonic::{Request, Response, Status};
 use super::guard::{Learner, admit};
 use super::range::{ChunkStream, Reader};
 use super::{mismatch, stamp};
-use crate::access::{self, Rpc};
+use crate::access::Rpc;
 use crate::check;
+use crate::credentials;
 use crate::store::Store;
 
 /// The service.
@@ -61,7 +62,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::RangeResponse>, Status> {
         self.admit_range(&request)?;
         self.barrier(!request.get_ref().serializable).await?;
-        let caller = access::caller(&self.store, &request, Rpc::Range).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Range).await?;
         let begun = clock::now();
         let read = self.reader.range(&caller, request.get_ref()).await;
         self.store.metrics().mvcc.ranged(begun.elapsed(), read.is_ok());
@@ -74,7 +75,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::PutResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         check::put(request.get_ref())?;
-        let caller = access::caller(&self.store, &request, Rpc::Put).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Put).await?;
         let request = request.into_inner();
         match self.store.propose(&caller, Command::Put(request)).await? {
             Outcome::Put(mut response) => {
@@ -91,7 +92,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         check::delete_range(request.get_ref())?;
-        let caller = access::caller(&self.store, &request, Rpc::DeleteRange).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::DeleteRange).await?;
         let request = request.into_inner();
         match self.store.propose(&caller, Command::DeleteRange(request)).await? {
             Outcome::DeleteRange(mut response) => {
@@ -110,7 +111,7 @@ impl Kv for KvService {
         check::txn(request.get_ref(), self.store.config().max_txn_ops)?;
         let reads = is_read_only(request.get_ref());
         self.barrier(reads && needs_read_barrier(request.get_ref())).await?;
-        let caller = access::caller(&self.store, &request, Rpc::Txn).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Txn).await?;
         let request = request.into_inner();
         let mut response = if reads {
             let response = self.reader.txn(&caller, &request).await?;
@@ -131,7 +132,7 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::Compact).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Compact).await?;
         let request = request.into_inner();
         let (revision, physical) = (request.revision, request.physical);
         match self.store.propose(&caller, Command::Compaction(request)).await? {
@@ -155,7 +156,7 @@ impl Kv for KvService {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.admit_range(&request)?;
         self.barrier(!request.get_ref().serializable).await?;
-        let caller = access::caller(&self.store, &request, Rpc::RangeStream).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::RangeStream).await?;
         let bytes_target = self.store.config().max_request_bytes;
         let stream = self.reader.stream(caller, request.into_inner(), bytes_target).await?;
         Ok(Response::new(stream))

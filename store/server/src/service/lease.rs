@@ -17,15 +17,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::guard::{Learner, admit};
 use super::{Responses, stamp, until_stopped};
-use crate::access::{self, Credentials, Rpc};
+use crate::access::Rpc;
+use crate::credentials::{self, Credentials};
 use crate::error::Error;
-use crate::peer::Link;
-use crate::serve::reword;
+use crate::leases::{renew_here, time_to_live_here};
+use crate::refusal::reword;
+use crate::replication::peer::Link;
 use crate::store::Store;
 
-/// How long a keep-alive waits between two looks whether this member has become the leader's own
-/// keeper of time.
-const PROMOTION_POLL: Duration = Duration::from_millis(20);
 /// Between two tries to ask the leader, etcd's.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
@@ -51,7 +50,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::LeaseGrant).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::LeaseGrant).await?;
         let mut request = request.into_inner();
         if request.id == LeaseId::NONE.0 {
             request.id = rng::positive_i64();
@@ -70,7 +69,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::LeaseRevoke).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::LeaseRevoke).await?;
         match self.store.propose(&caller, Command::LeaseRevoke(request.into_inner())).await? {
             Outcome::LeaseRevoke(mut response) => {
                 stamp(&self.store, &mut response.header);
@@ -98,7 +97,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::LeaseTimeToLive).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::LeaseTimeToLive).await?;
         let request = request.into_inner();
         let header = Some(self.store.header_now());
         let response = time_to_live(&self.store, &request).await?;
@@ -113,7 +112,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::LeaseLeases).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::LeaseLeases).await?;
         let (ids, revision) = {
             let machine = self.store.machine().read();
             machine.permit_lease_ids(&caller).map_err(Error::from)?;
@@ -254,67 +253,4 @@ async fn time_to_live(
         }
     };
     tokio::time::timeout(limit, asking).await.unwrap_or(Err(Error::Timeout))
-}
-
-/// Renews a lease on the leader, through the log: a renewal that only a deposed leader knew of
-/// would be worth nothing (LEASE-1).
-pub(crate) async fn renew_here(store: &Store, id: LeaseId) -> Result<i64, Error> {
-    if !store.is_leader() {
-        return Err(Error::NotLeader);
-    }
-    as_leader(store, || store.machine().read().may_renew_lease(store.now_ms(), id)).await?;
-    match store.renew(id).await {
-        Ok(ttl) => {
-            store.metrics().lease.renewed();
-            Ok(ttl)
-        }
-        // Renewing twice does no harm, so whoever leads now may be asked.
-        Err(Error::LeaderChanged) => Err(Error::NotLeader),
-        Err(error) => Err(error),
-    }
-}
-
-/// The leader's answer to time to live; a TTL below zero if there is no such lease.
-pub(crate) async fn time_to_live_here(
-    store: &Store,
-    request: &pb::LeaseTimeToLiveRequest,
-) -> Result<pb::LeaseTimeToLiveResponse, Error> {
-    let answer = as_leader(store, || {
-        let machine = store.machine().read();
-        machine.lease_time_to_live(store.now_ms(), request)
-    });
-    match answer.await {
-        Err(Error::Machine(MachineError::LeaseNotFound)) => {
-            Ok(pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() })
-        }
-        answer => answer,
-    }
-}
-
-/// Asks the keeper of the leases' time. A new leader keeps it only from the moment it has applied
-/// what was before it, so it is asked again for as long as a request may take.
-async fn as_leader<T>(
-    store: &Store,
-    mut ask: impl FnMut() -> Result<T, MachineError>,
-) -> Result<T, Error> {
-    let asking = async {
-        let mut has_caught_up = false;
-        loop {
-            match ask() {
-                // A follower may apply a grant, and answer its client, before the leader has.
-                Err(MachineError::LeaseNotFound) if !has_caught_up => {
-                    store.read_barrier().await?;
-                    has_caught_up = true;
-                }
-                Err(MachineError::NotPrimaryLessor) if store.is_leader() => {
-                    tokio::time::sleep(PROMOTION_POLL).await;
-                }
-                Err(MachineError::NotPrimaryLessor) => return Err(Error::NotLeader),
-                answer => return Ok(answer?),
-            }
-        }
-    };
-    tokio::time::timeout(store.config().request_timeout(), asking)
-        .await
-        .unwrap_or(Err(Error::Timeout))
 }

@@ -15,17 +15,19 @@ use tonic::{Request, Response, Status};
 
 use super::guard::{Learner, admit};
 use super::snapshot::{self, Blobs};
-use super::{hash, mismatch, stamp};
-use crate::access::{self, Rpc};
+use super::{mismatch, stamp};
+use crate::access::Rpc;
 use crate::cluster::downgrade;
 use crate::config::ETCD_VERSION;
-use crate::consensus::Applier;
+use crate::credentials;
 use crate::drivers::{self, DatabaseSize};
 use crate::error::Error;
+use crate::hash;
 use crate::logging::lines;
+use crate::replication::consensus::Applier;
+use crate::replication::transfer;
 use crate::status::EtcdError;
 use crate::store::Store;
-use crate::transfer;
 
 /// The version of the storage format that etcd 3.6 reports.
 pub(crate) const STORAGE_VERSION: &str = "3.6.0";
@@ -69,7 +71,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::Alarm).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Alarm).await?;
         match self.store.propose(&caller, Command::Alarm(request.into_inner())).await? {
             Outcome::Alarm(mut response) => {
                 if response.header.is_none() {
@@ -86,7 +88,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        access::caller(&self.store, &request, Rpc::Status).await?;
+        credentials::caller(&self.store, &request, Rpc::Status).await?;
         let standing = self.store.standing();
         let alarms = self.store.alarms();
         let (revision, applied, in_use) = {
@@ -136,7 +138,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Answers)?;
-        access::caller(&self.store, &request, Rpc::Defragment).await?;
+        credentials::caller(&self.store, &request, Rpc::Defragment).await?;
         // To its end, also if the client gives up: until then the old files are kept, too.
         let compacting = tasks::detach("defragment", self.clone().compact_files());
         compacting.await.map_err(|error| internal(&error))??;
@@ -148,7 +150,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        access::caller(&self.store, &request, Rpc::Hash).await?;
+        credentials::caller(&self.store, &request, Rpc::Hash).await?;
         let header = Some(self.store.header_now());
         let state = self.applier.state();
         let hashed = tasks::upkeep("hash", move || {
@@ -172,7 +174,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        access::caller(&self.store, &request, Rpc::HashKV).await?;
+        credentials::caller(&self.store, &request, Rpc::HashKV).await?;
         let asked = request.into_inner().revision;
         let (machine, state) = (Arc::clone(self.store.machine()), self.applier.state());
         let limit = self.store.config().request_timeout();
@@ -201,7 +203,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         admit(&self.store, request.metadata(), Learner::Answers)?;
-        access::caller(&self.store, &request, Rpc::Snapshot).await?;
+        credentials::caller(&self.store, &request, Rpc::Snapshot).await?;
         let metrics = Arc::clone(self.store.metrics());
         Ok(Response::new(snapshot::stream(&self.applier, metrics).await?))
     }
@@ -211,9 +213,9 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        access::caller(&self.store, &request, Rpc::MoveLeader).await?;
+        credentials::caller(&self.store, &request, Rpc::MoveLeader).await?;
         let limit = self.store.config().request_timeout();
-        transfer::to(&self.store, request.get_ref().target_id, limit).await?;
+        transfer::to(self.store.node(), request.get_ref().target_id, limit).await?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 
@@ -223,7 +225,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         use pb::downgrade_request::DowngradeAction;
         admit(&self.store, request.metadata(), Learner::Refuses)?;
-        let caller = access::caller(&self.store, &request, Rpc::Downgrade).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Downgrade).await?;
         let request = request.into_inner();
         let version = match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Validate) => {

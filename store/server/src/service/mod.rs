@@ -8,7 +8,6 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;
 pub(crate) mod guard;
-mod hash;
 pub(crate) mod health;
 pub(crate) mod kv;
 pub(crate) mod lease;
@@ -20,9 +19,10 @@ pub(crate) mod recipe;
 mod snapshot;
 pub(crate) mod watch;
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-pub(crate) use hash::{CompactionHashes, hash_kv};
 use kijabi_base::tasks;
 use kijabi_machine::Outcome;
 use kijabi_proto::etcdserverpb::ResponseHeader;
@@ -32,6 +32,17 @@ use tonic::Status;
 
 use crate::status::EtcdError;
 use crate::store::Store;
+
+/// Which connection a request came on; in the extensions of each request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Connection(pub(crate) u64);
+
+impl Connection {
+    pub(crate) fn next() -> Self {
+        static LAST: AtomicU64 = AtomicU64::new(0);
+        Self(LAST.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+}
 
 /// Fills ids and term into a header whose revision is known.
 pub(crate) fn stamp(store: &Store, header: &mut Option<ResponseHeader>) {

@@ -27,10 +27,10 @@ use tonic::{Code, Extensions, Request, Status};
 use super::guard::{Learner, admit};
 use super::kv::KvService;
 use super::lease::LeaseService;
+use crate::hub::Hub;
 use crate::limits::LOCK_WAITERS_MAX;
 use crate::status::EtcdError;
 use crate::store::Store;
-use crate::watch::Hub;
 
 /// The TTL of a lease that is granted to a caller who names none.
 const SESSION_TTL_SECONDS: i64 = 60;
@@ -302,7 +302,7 @@ impl Candidate {
     /// Waits until `key` is deleted, or what is known of it has to be looked up again.
     async fn wait_for_end(
         &self,
-        registration: &crate::watch::Registration,
+        registration: &crate::hub::Registration,
         key: &[u8],
     ) -> Result<(), Lost> {
         loop {

@@ -18,10 +18,10 @@ use tonic::Status;
 
 use super::maintenance::{STORAGE_VERSION, failed, internal};
 use crate::backup::write_database;
-use crate::consensus::Applier;
 use crate::error::Error;
 use crate::logging::lines;
 use crate::metrics::Metrics;
+use crate::replication::consensus::Applier;
 
 /// The stream.
 pub(crate) type Blobs = ReceiverStream<Result<pb::SnapshotResponse, Status>>;

@@ -16,13 +16,15 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::Connection;
 use super::guard::{Learner, admit, requires_leader};
 use super::range::Streamed;
-use crate::access::Credentials;
+use crate::credentials::Credentials;
+use crate::hub::Hub;
 use crate::limits::WATCH_LINGER_MAX;
-use crate::serve::{Connection, reword};
+use crate::refusal::reword;
 use crate::store::Store;
-use crate::watch::{Asker, Hub, Source, Terms, open};
+use crate::watch::{Asker, Source, Terms, open};
 
 /// The path of the call.
 const WATCH: &str = "/etcdserverpb.Watch/Watch";

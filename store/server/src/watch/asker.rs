@@ -6,7 +6,8 @@
 
 use kijabi_machine::Caller;
 
-use crate::access::{Credentials, Rpc};
+use crate::access::Rpc;
+use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::store::Store;
 

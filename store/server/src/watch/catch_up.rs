@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::coverage::Coverage;
-use super::encoded::Encoded;
+use crate::hub::encoded::Encoded;
 
 /// What one round read.
 #[derive(Debug)]

@@ -7,22 +7,15 @@
 mod asker;
 mod catch_up;
 mod coverage;
-mod encoded;
-mod hub;
-mod interest;
 mod outbox;
 mod respond;
-mod ring;
 mod session;
 mod stream;
-mod tally;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
 pub(crate) use asker::Asker;
 pub(crate) use coverage::Coverage;
-pub(crate) use hub::{Hub, Registration};
 pub(crate) use session::Source;
 pub(crate) use stream::{Terms, open};
-pub(crate) use tally::Tally;

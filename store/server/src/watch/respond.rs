@@ -8,8 +8,8 @@ use kijabi_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
-use super::encoded::Part;
 use crate::framing::{PREFIX_BYTES, prefix};
+use crate::hub::encoded::Part;
 
 /// The id in answers that are about no single watch.
 pub(super) const NO_WATCH: i64 = -1;
@@ -120,8 +120,8 @@ mod tests {
     use kijabi_machine::RevisionEvents;
     use kijabi_proto::mvccpb::{Event, KeyValue};
 
-    use super::super::encoded::Encoded;
     use super::*;
+    use crate::hub::encoded::Encoded;
 
     fn sent(values: &[usize], bytes_max: usize) -> Vec<WatchResponse> {
         let event = |bytes: &usize| Event {

@@ -19,13 +19,13 @@ use tokio::task::JoinHandle;
 
 use super::catch_up::{self, Round, Wanted};
 use super::coverage::Coverage;
-use super::encoded::{Encoded, Part};
-use super::hub::{Hub, Registration};
 use super::outbox::Outbox;
 use super::respond::{self, Message};
-use super::tally::Share;
 use super::watcher::Watcher;
 use crate::error::Error;
+use crate::hub::encoded::{Encoded, Part};
+use crate::hub::{Hub, Registration};
+use crate::metrics::tally::Share;
 use crate::status::EtcdError;
 
 /// Where a stream's events and headers come from.

@@ -28,8 +28,8 @@ use tonic::{Code, Status};
 use super::asker::Asker;
 use super::catch_up::Round;
 use super::session::{Reading, Session, Source};
+use crate::standing::Standing;
 use crate::status::EtcdError;
-use crate::store::Standing;
 
 /// How a stream ends and how often it tells progress.
 pub(crate) struct Terms {

@@ -11,7 +11,7 @@ use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::etcdserverpb::watch_create_request::FilterType;
 use kijabi_proto::mvccpb::{Event, event::EventType};
 
-use super::encoded::{Encoded, Part};
+use crate::hub::encoded::{Encoded, Part};
 
 /// A watch.
 #[derive(Debug)]

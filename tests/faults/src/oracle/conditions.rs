@@ -115,7 +115,7 @@ impl Conditions {
                 }
             }
             Step::Kill(role) | Step::CutPower(role) | Step::Stop(role) => {
-                self.of(role).life = Life::Down
+                self.of(role).life = Life::Down;
             }
             Step::Start(role) => {
                 if self.of(role).life == Life::Down {

@@ -18,9 +18,8 @@ use kijabi_proto::mvccpb::event::EventType;
 use parking_lot::RwLock;
 use prost::Message as _;
 
-use super::hub::Hub;
 use super::session::{Session, Source};
-use crate::store::EventSink as _;
+use crate::hub::Hub;
 
 /// A store of one machine and a hub.
 pub(super) struct World {

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::super::asker::Asker;
 use super::super::stream::{Terms, open};
 use super::{World, create, messages, progress, put, request};
-use crate::store::Standing;
+use crate::standing::Standing;
 
 /// A client on a channel instead of a socket.
 struct Client {

@@ -1,0 +1,155 @@
+//! The file `member/repair`, which exists while a repair is under way, and the copies that repairs
+//! set aside. Each step can be repeated after a crash.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use kijabi_disk::reach::Reach;
+use kijabi_disk::vfs::{RealVfs, Vfs as _};
+use kijabi_disk::{small, wal};
+
+use super::{Files, FilesError};
+use crate::replication::types::{LogId, from_disk_id};
+
+/// With a number, the name of a copy.
+pub(crate) const ASIDE: &str = "member.damaged.";
+/// Copies that stay after a repair.
+const COPIES_MAX: usize = 2;
+
+/// Upper bounds of what a member may have promised before its data was set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Floor {
+    /// It votes only in later terms, and follows no leader of an earlier one.
+    pub(crate) term: u64,
+    /// The term and index of an entry. It helps elect nobody whose log ends before it.
+    pub(crate) last: (u64, u64),
+}
+
+impl Floor {
+    pub(crate) fn last(self) -> LogId {
+        from_disk_id(wal::LogId { term: self.last.0, index: self.last.1 })
+    }
+}
+
+/// How far a repair is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub(crate) enum Record {
+    /// The member has run before, and all its data is gone.
+    Wiped,
+    /// Its files are being moved into the copy of this number.
+    Moving { floor: Floor, copy: u64 },
+    /// It has begun anew, and gets its data from the leader.
+    CatchingUp { floor: Floor },
+}
+
+impl Files {
+    fn record_path(&self) -> PathBuf {
+        self.member.join("repair")
+    }
+
+    pub(crate) fn record(&self) -> Result<Option<Record>, FilesError> {
+        let bytes = small::load(&self.record_path()).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => FilesError::Damaged(error.to_string()),
+            _ => error.into(),
+        })?;
+        Ok(bytes
+            .map(|bytes| serde_json::from_slice(&bytes))
+            .transpose()
+            .map_err(io::Error::from)?)
+    }
+
+    pub(crate) fn save_record(&self, record: Record) -> io::Result<()> {
+        small::save(&self.record_path(), &serde_json::to_vec(&record)?)
+    }
+
+    /// An error while a repair is under way, for those who would take a part of the data for all.
+    pub(crate) fn check_complete(&self) -> io::Result<()> {
+        if !self.record_path().exists() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the member in {} is being repaired, and has only a part of its data: use another member or a backup",
+            self.data.display()
+        )))
+    }
+
+    /// Decides to set the data aside; [`Files::resume_repair`] does it.
+    pub(crate) fn begin_repair(&self, floor: Floor) -> io::Result<()> {
+        let copy = self.copies()?.last().map_or(1, |last| last.saturating_add(1));
+        self.save_record(Record::Moving { floor, copy })
+    }
+
+    /// What the member must respect, if a repair is under way.
+    pub(crate) fn resume_repair(&self) -> Result<Option<Floor>, FilesError> {
+        match self.record()? {
+            None => Ok(None),
+            Some(Record::Wiped) => Err(FilesError::Damaged(format!(
+                "{} is empty, but this member has run before",
+                self.data.display()
+            ))),
+            Some(Record::Moving { floor, copy }) => {
+                self.set_aside(copy)?;
+                self.save_record(Record::CatchingUp { floor })?;
+                Ok(Some(floor))
+            }
+            Some(Record::CatchingUp { floor }) => Ok(Some(floor)),
+        }
+    }
+
+    /// The member has all its data again, durably.
+    pub(crate) fn end_repair(&self) -> io::Result<()> {
+        fs::remove_file(self.record_path())?;
+        RealVfs.sync_dir(&self.member)?;
+        for old in self.copies()?.into_iter().rev().skip(COPIES_MAX) {
+            let (copy, log) = self.copy(old);
+            [log, copy].iter().filter(|dir| dir.exists()).try_for_each(fs::remove_dir_all)?;
+        }
+        Ok(())
+    }
+
+    /// The numbers of the copies, ascending.
+    pub(crate) fn copies(&self) -> io::Result<Vec<u64>> {
+        let number = |name: &String| name.strip_prefix(ASIDE)?.parse().ok();
+        let mut numbers: Vec<u64> = RealVfs.list(&self.data)?.iter().filter_map(number).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    /// The directories of a copy and of its log, which may be on a disk of its own.
+    fn copy(&self, number: u64) -> (PathBuf, PathBuf) {
+        let name = format!("{ASIDE}{number}");
+        let copy = self.data.join(&name);
+        let device =
+            |dir: &Path| fs::metadata(dir).ok().as_ref().map(std::os::unix::fs::MetadataExt::dev);
+        let is_apart =
+            !self.wal.starts_with(&self.member) || device(&self.wal) != device(&self.data);
+        let log = if is_apart { self.wal.join(name) } else { copy.join("wal") };
+        (copy, log)
+    }
+
+    fn set_aside(&self, number: u64) -> io::Result<()> {
+        RealVfs.create_dir(&self.wal)?;
+        let (copy, log) = self.copy(number);
+        let segments = RealVfs.list(&self.wal)?.into_iter().filter(|name| wal::is_file_name(name));
+        move_into(&log, segments.map(|name| self.wal.join(name)))?;
+        RealVfs.sync_dir(&self.wal)?;
+        move_into(&copy, [self.state(), self.mark()].into_iter())?;
+        Reach::in_directory(&self.member).forget()?;
+        if copy.exists() {
+            // With it, the copy can take the place of `member` in another data directory.
+            fs::copy(self.member.join("identity"), copy.join("identity"))?;
+            tracing::warn!(copy = %copy.display(), "set the damaged data aside");
+        }
+        RealVfs.sync_dir(&self.member)
+    }
+}
+
+/// Moves those of `paths` that exist.
+fn move_into(dir: &Path, paths: impl Iterator<Item = PathBuf>) -> io::Result<()> {
+    for path in paths.filter(|path| path.exists()) {
+        RealVfs.create_dir(dir)?;
+        fs::rename(&path, dir.join(path.file_name().unwrap_or_default()))?;
+    }
+    if dir.exists() { RealVfs.sync_dir(dir) } else { Ok(()) }
+}

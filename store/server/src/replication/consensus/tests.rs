@@ -1,0 +1,92 @@
+//! openraft's own suite for storages, on ours, and who may rely on its log alone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kijabi_base::clock;
+use kijabi_disk::snapshot::StateHome;
+use kijabi_disk::vfs::RealVfs;
+use kijabi_disk::wal::{Wal, WalOptions};
+use kijabi_machine::{Machine, Settings};
+use openraft::entry::EntryPayload;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{Membership, StorageError};
+use parking_lot::RwLock;
+
+use super::*;
+use crate::hub::Hub;
+use crate::metrics::Metrics;
+use crate::replication::apply_hooks::ApplyHooks;
+use crate::replication::outcomes::Outcomes;
+use crate::replication::types;
+
+struct Builder;
+
+impl StoreBuilder<TypeConfig, LogStore, Applier, tempfile::TempDir> for Builder {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, Applier), StorageError<TypeConfig>> {
+        let dir = tempfile::tempdir().unwrap();
+        // Small files and no cache, so that the suite crosses segments and reads from disk.
+        let options =
+            WalOptions { segment_bytes: 4096, cache_bytes_max: 0, ..WalOptions::default() };
+        let wal = Wal::open(Arc::new(RealVfs), &dir.path().join("wal"), options).unwrap();
+        let (home, state) = StateHome::open(&dir.path().join("snap")).unwrap();
+        let state = Arc::new(state);
+        let machine = Machine::open(Arc::clone(&state) as _, Settings::default()).unwrap();
+        let hub = Hub::new(machine.revision());
+        let metrics = Arc::new(Metrics::new(1, "test", 0));
+        let hooks = ApplyHooks::new(clock::now(), hub, 0, Outcomes::new(1, 0), metrics);
+        let machine = Arc::new(RwLock::new(machine));
+        let applier = Applier::new(machine, state, home, Settings::default(), hooks);
+        Ok((dir, LogStore::new(wal), applier))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_storage_passes_openrafts_suite() {
+    Suite::test_all(Builder).await.unwrap();
+}
+
+/// The log of a member that was alone and was given a second one.
+#[test]
+fn what_the_only_voter_has_written_is_decided_and_no_more() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = Wal::open(Arc::new(RealVfs), dir.path(), WalOptions::default()).unwrap();
+    let members = || BTreeMap::from([(1, Peer::default()), (2, Peer::default())]);
+    let voted_by = |voters: &[u64]| {
+        let voters: BTreeSet<u64> = voters.iter().copied().collect();
+        EntryPayload::Membership(Membership::new(vec![voters], members()).unwrap())
+    };
+    let payloads = [voted_by(&[1]), EntryPayload::Blank, voted_by(&[1, 2]), EntryPayload::Blank];
+    for (index, payload) in (0..).zip(payloads) {
+        let log_id = types::from_disk_id(kijabi_disk::wal::LogId { term: 1, index });
+        let entry = types::to_disk(types::Entry { log_id, payload }).unwrap();
+        let _writes = wal.append(vec![entry], Box::new(|_| {})).unwrap();
+    }
+    let decided = |member| replay::decided(&wal, 0, false, member).unwrap();
+    assert_eq!(decided(1), 1, "the second one may not have the rest");
+    assert_eq!(decided(2), 0, "it only learnt");
+    wal.save_committed(kijabi_disk::wal::LogId { term: 1, index: 3 }).unwrap();
+    assert_eq!((decided(1), decided(2)), (3, 3));
+}
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+#[should_panic(expected = "Apply1 violated: the state is at entry 0, its applied index is 1")]
+async fn an_applied_index_without_its_state_is_noticed() {
+    use openraft::storage::RaftStateMachine as _;
+    let (_dir, _log, mut applier) = Builder.build().await.unwrap();
+    let mut batch = kijabi_machine::state::StateBatch::default();
+    seed::rows(&BTreeMap::from([(1, Peer::default())]), 1, &mut batch).unwrap();
+    applier.state().write(&batch).unwrap();
+    let _ = applier.applied_state().await;
+}
+
+#[tokio::test]
+async fn only_who_decides_alone_needs_all_of_its_log() {
+    let (_dir, log, _applier) = Builder.build().await.unwrap();
+    let check = |is_only_voter| check_log(&log, &Stored { applied: Some(5), is_only_voter });
+    assert_eq!(check(true), Err("the state is at entry 5, but the raft log is empty".into()));
+    assert_eq!(check(false), Ok(()), "the others have it");
+}
