@@ -182,7 +182,7 @@ fn every_deviation_is_in_the_compatibility_page() {
 }
 
 #[test]
-fn every_invariant_is_used() {
+fn every_invariant_is_asserted() {
     let catalogue =
         fs::read_to_string(root().join("store/base/src/invariant.rs")).expect("the catalogue");
     let ids: Vec<_> = catalogue
@@ -197,11 +197,12 @@ fn every_invariant_is_used() {
     assert!(ids.len() >= 9, "the catalogue could not be read: {ids:?}");
     let sources = sources();
     for id in ids {
+        let check = format!("check!({}{},", &id[..1], id[1..].to_lowercase().replace('-', ""));
         let users = sources
             .iter()
-            .filter(|(name, text)| !name.starts_with("store/base") && text.contains(&id))
+            .filter(|(name, text)| !name.starts_with("store/base") && text.contains(&check))
             .count();
-        assert!(users > 0, "{id} is in the catalogue, but no code quotes it");
+        assert!(users > 0, "{id} is in the catalogue, but no code asserts it");
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use kijabi_base::check;
 use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command, LeaseRevokeMany};
@@ -88,7 +89,7 @@ impl Machine {
         self.refuse_on_alarm(request)?;
         // While auth is off nobody is asked for a name.
         if self.auth.enabled() {
-            self.auth.permit_command(&self.leases, &Caller::of(command), request)?;
+            self.permit(&Caller::of(command), request)?;
         }
         let Applied { state, events, auth, .. } = applied;
         match request {
@@ -144,6 +145,16 @@ impl Machine {
                 Ok(Outcome::Version)
             }
         }
+    }
+
+    fn permit(&self, caller: &Caller, request: &Request) -> Result<(), Error> {
+        self.auth.permit_command(&self.leases, caller, request)?;
+        if let Caller::User { auth_revision: proven, .. } = *caller
+            && matches!(request, Request::Put(_) | Request::DeleteRange(_))
+        {
+            check!(Auth1, proven >= self.auth.revision(), "a write at auth revision {proven}");
+        }
+        Ok(())
     }
 
     fn refuse_on_alarm(&self, request: &Request) -> Result<(), Error> {

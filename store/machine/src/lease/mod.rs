@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kijabi_base::check;
 use kijabi_base::limits::LEASE_TTL_SECONDS_MAX;
 use kijabi_proto::command::LeaseRecord;
 use kijabi_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -291,7 +292,10 @@ impl Leases {
         let over = due.filter(|(_, id)| {
             self.by_id.get(id).is_some_and(|lease| deadline(lease, office) <= time_ms)
         });
-        over.take(max).map(|(_, id)| *id).collect()
+        let over: Vec<LeaseId> = over.take(max).map(|(_, id)| *id).collect();
+        let early = over.iter().find(|id| self.lives_at(**id, time_ms));
+        check!(Lease1, early.is_none(), "{early:?} has time left at {time_ms} by the log");
+        over
     }
 }
 

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_base::check;
 use kijabi_base::limits::READ_BARRIER_WAITERS_MAX;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -79,7 +80,9 @@ pub(crate) async fn run(mut queue: mpsc::Receiver<BarrierWaiter>, mut barrier: B
 impl Barrier {
     /// One round. `false` if it should be tried again.
     async fn round(&mut self) -> Result<bool, Error> {
+        let applied = *self.applied.borrow();
         let Some(index) = self.read_index().await? else { return Ok(false) };
+        check!(Read1, index >= applied, "read index {index}, but entry {applied} was applied");
         let reached = self.applied.wait_for(|applied| *applied >= index);
         match tokio::time::timeout(self.patience, reached).await {
             Ok(Ok(_)) => Ok(true),

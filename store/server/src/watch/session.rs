@@ -290,6 +290,7 @@ impl Session {
             && !self.watchers.is_empty()
             && self.watchers.values().all(|watcher| watcher.has_progressed(self.position));
         if told {
+            self.watchers.values_mut().for_each(|watcher| watcher.progress = self.position);
             let response = respond::progress(self.header(self.position), respond::NO_WATCH);
             self.send(response);
         }
@@ -303,6 +304,7 @@ impl Session {
         let mut due = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, w)| w.progress_notify) {
             if watcher.quiet && watcher.has_progressed(self.position) {
+                watcher.progress = self.position;
                 due.push(*id);
             }
             watcher.quiet = true;

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use kijabi_base::check;
 use kijabi_machine::{KeyRange, RevisionEvents};
 use kijabi_proto::etcdserverpb::WatchCreateRequest;
 use kijabi_proto::etcdserverpb::watch_create_request::FilterType;
@@ -39,6 +40,9 @@ pub(super) struct Watcher {
     pub(super) live_from: i64,
     /// Whether the round of catching up that is under way reads for it.
     pub(super) in_round: bool,
+    /// The last revision of which it was given events, and the last progress that it was told.
+    given: i64,
+    pub(super) progress: i64,
 }
 
 impl Watcher {
@@ -60,6 +64,8 @@ impl Watcher {
             behind: false,
             live_from: 0,
             in_round: false,
+            given: 0,
+            progress: 0,
         }
     }
 
@@ -96,15 +102,23 @@ impl Watcher {
     }
 
     /// Adds the events of one revision that this watch wants.
-    pub(super) fn take(&self, revision: &Arc<Encoded>, wanted: &mut Vec<Part>) {
+    pub(super) fn take(&mut self, revision: &Arc<Encoded>, wanted: &mut Vec<Part>) {
         if revision.revision < self.next {
             return;
         }
+        let had = wanted.len();
         for (number, event) in revision.events.iter().enumerate() {
             let Some(kv) = &event.kv else { continue };
             if self.range().contains(&kv.key) && !self.filters_out(event) {
                 wanted.push(revision.part(number, self.prev_kv));
             }
+        }
+        if wanted.len() > had {
+            let (now, given, progress) = (revision.revision, self.given, self.progress);
+            check!(Watch1, now >= given, "revision {now} after revision {given}");
+            check!(Watch2, now != given, "revision {now} in a second response");
+            check!(Watch3, now > progress, "revision {now} after progress at {progress}");
+            self.given = now;
         }
     }
 
