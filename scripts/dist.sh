@@ -21,6 +21,8 @@ export SOURCE_DATE_EPOCH
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 fail() { echo "make dist: $1" >&2; exit 1; }
+# A reproducible tar archive: `archive DIRECTORY ARGUMENT...`.
+archive() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$@"; }
 
 # Builds the static program, with the arguments as further flags for rustc, and sets `program`.
 build() {
@@ -61,17 +63,20 @@ build_with_pgo() {
     build "-Cprofile-use=$work/kijabi.profdata" -Cllvm-args=-disable-vp
 }
 
-# The licences of all crates: first a list, then the texts.
-licences() {
-    local manifests="$work/manifests" crate='s,^.*/registry/src/[^/]*/,,'
-    cargo metadata --locked --format-version 1 --filter-platform "$host" |
-        grep -o '"manifest_path":"[^"]*/registry/src/[^"]*/Cargo.toml"' | cut -d '"' -f 4 | sort -u >"$manifests"
-    xargs -d '\n' grep -H '^license = ' <"$manifests" | sed "$crate;s,/Cargo.toml:license = ,: ,"
-    xargs -d '\n' dirname <"$manifests" |
-        xargs -d '\n' sh -c 'find "$@" -maxdepth 3 -type f \( -iname "licen[sc]e*" -o -iname "copying*" -o -iname "notice*" \)' sh |
-        sort | xargs -d '\n' tail -v -n +1 | sed "/^==> /{$crate;s, <==\$,,;s,^,\n==== ,}"
+# Writes the container image to $1, with the libraries' licences as a second layer.
+container_image() {
+    local layout="$work/image"
+    "$program" container-image --program "$program" --output "$layout.tar"
+    mkdir "$layout"
+    tar --extract --file "$layout.tar" --directory "$layout"
+    archive "$work/package" usr/share/doc/kijabi/third-party-licences.txt.xz >"$work/layer.tar"
+    umoci raw add-layer --image "$layout:$version" --history.created_by=licences \
+        --history.created="$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" "$work/layer.tar"
+    umoci gc --layout "$layout"
+    archive "$layout" --mode=u=rwX,go=rX oci-layout index.json blobs >"$1"
 }
 
+scripts/install.sh dist
 case ${KIJABI_PGO:-0},${KIJABI_BINARY:-} in
     0,) build ;;
     1,) build_with_pgo ;;
@@ -94,14 +99,13 @@ complete zsh zsh/vendor-completions/_kijabi
 complete fish fish/vendor_completions.d/kijabi.fish
 mkdir -p "$doc"
 cp -R ./*.md LICENSE NOTICE docs examples packaging/debian/copyright "$doc/"
-licences | xz >"$doc/third-party-licences.txt.xz"
+scripts/licences.sh | xz >"$doc/third-party-licences.txt.xz"
 chmod -R u=rwX,go=rX "$work/package"
 
 mkdir -p "$out"
 rm -f "$out"/kijabi[-_]* "$out/SHA256SUMS"
 name="kijabi-$version-$arch"
-tar --create --directory "$usr" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
-    --transform "s,^\.,$name,;s,zsh/vendor-completions,zsh/site-functions," . |
+archive "$usr" --transform "s,^\.,$name,;s,zsh/vendor-completions,zsh/site-functions," . |
     gzip --best --no-name >"$out/$name.tar.gz"
 
 install -D -m 0644 packaging/kijabi.service "$usr/lib/systemd/system/kijabi.service"
@@ -127,6 +131,6 @@ Description: cluster control plane: etcd v3 store, Kubernetes API, node agents
 TEXT
 dpkg-deb --root-owner-group --build "$work/package" "$out/kijabi_${debian_version}_$arch.deb" >/dev/null
 
-"$program" container-image --program "$program" --output "$out/$name.oci.tar"
+container_image "$out/$name.oci.tar"
 install -m 0755 packaging/install.sh "$out/"
 (cd "$out" && sha256sum install.sh kijabi* >SHA256SUMS && ls -sh)

@@ -5,10 +5,11 @@ set -euo pipefail
 declare -A packages=(
     [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server"
     [browser]="chromium fonts-dejavu-core"
-    [monitoring]="prometheus skopeo"
+    [monitoring]="prometheus skopeo jq"
     [figures]="iperf3 dnsperf"
     [prove]="libfaketime strace"
     [check]="etcd-server etcd-client nftables iproute2 busybox openssl curl"
+    [dist]="jq umoci xz-utils"
     [fuzz]="libfuzzer-19-dev"
     [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
     [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata"

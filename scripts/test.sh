@@ -9,7 +9,7 @@ stage() {
     echo "== $1: $((SECONDS - from)) s, exit code $code"
     return "$code"
 }
-stage "install" scripts/install.sh build run test
+stage "install" scripts/install.sh build run test dist
 stage "clients" scripts/clients.sh
 source scripts/env.sh
 if [ "$(id -u)" -ne 0 ]; then
