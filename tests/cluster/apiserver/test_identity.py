@@ -2,19 +2,14 @@
 
 import base64
 import json
-import time
 from pathlib import Path
 
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 
+from apiserver.oidc import provider
 from apiserver.support import account, deployment, named, refused, token
 from harness import Kubectl, eventually, pod
 from harness.lab import hollow_cluster
-
-
-def encode(data):
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 def test_controllers_act_as_their_own_accounts(servers):
@@ -93,15 +88,8 @@ def test_kubectl_auth_reconcile_and_impersonation(bare):
 
 
 def test_oidc_with_structured_configuration(servers):
-    key, foreign = (rsa.generate_private_key(65537, 2048) for _ in range(2))
-    modulus = encode(key.public_key().public_numbers().n.to_bytes(256, "big"))
-
-    def answer(request, _):
-        if request.path == "/keys":
-            return {"keys": [{"kty": "RSA", "kid": "1", "n": modulus, "e": "AQAB"}]}
-        return {"issuer": issuer, "jwks_uri": f"{issuer}/keys"}
-
-    issuer = f"https://127.0.0.1:{servers.https(answer)}"
+    foreign = rsa.generate_private_key(65537, 2048)
+    issuer, id_token = provider(servers, aud="k8s", sub="ann", tenant="acme", teams=["a"])
     jwt = {
         "issuer": {"url": issuer, "audiences": ["k8s"], "certificateAuthority": Path(servers.ca).read_text()},
         "claimValidationRules": [{"expression": "claims.tenant == 'acme'", "message": "another tenant"}],
@@ -113,14 +101,8 @@ def test_oidc_with_structured_configuration(servers):
     config = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]}
     api = servers.apiserver("--authentication-config=" + servers.file("authentication", config))
 
-    def who(signer=key, **changed):
-        claims = dict(
-            iss=issuer, aud="k8s", sub="ann", tenant="acme", teams=["a"], exp=int(time.time()) + 600
-        )
-        parts = [{"alg": "RS256", "kid": "1"}, claims | changed]
-        signed = ".".join(encode(json.dumps(part).encode()) for part in parts)
-        signature = encode(signer.sign(signed.encode(), padding.PKCS1v15(), hashes.SHA256()))
-        return api.as_user(f"{signed}.{signature}").selfsubjectreviews.create({})["status"]["userInfo"]
+    def who(**changed):
+        return api.as_user(id_token(**changed)).selfsubjectreviews.create({})["status"]["userInfo"]
 
     user = eventually(who)
     assert (user["username"], user["groups"]) == ("sso:ann", ["t:a", "system:authenticated"])
