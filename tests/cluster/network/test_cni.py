@@ -54,7 +54,7 @@ def place_dns_pod(api):
 
 
 @serial
-def test_o8_services_and_dns_work_with_another_plugin(api, tmp_path):
+def test_services_and_dns_work_with_another_plugin(api, tmp_path):
     ipam = {
         "type": "host-local",
         "subnet": PODS,

@@ -202,7 +202,7 @@ def deployed_dns(api, server, **spec):
 
 
 @serial
-def test_o9_a_dns_deployment_takes_over_and_the_agents_take_back(api, kubectl):
+def test_a_dns_deployment_takes_over_and_the_agents_take_back(api, kubectl):
     assert CLUSTER_DNS in kubectl("get service kube-dns -n kube-system")
     # From one source port: conntrack must not keep the flow on the previous server.
     query = "+notcp +time=1 -b 0.0.0.0#5300 kubernetes.default.svc.cluster.local."
@@ -216,7 +216,7 @@ def test_o9_a_dns_deployment_takes_over_and_the_agents_take_back(api, kubectl):
 @serial
 @pytest.mark.skipif("COREDNS" not in os.environ, reason="COREDNS does not name the program")
 @pytest.mark.third_party
-def test_o9_coredns_gives_the_same_answers(api, ip, kubectl):
+def test_coredns_gives_the_same_answers(api, ip, kubectl):
     address, domain = expose(api, "plain", selector=None)["clusterIP"], f"{api.namespace}.svc.cluster.local"
     expose(api, "alias", type="ExternalName", externalName=f"plain.{domain}")
     expose(api, "empty", clusterIP="None", selector=None)

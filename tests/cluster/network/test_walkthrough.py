@@ -22,11 +22,11 @@ def outside(arguments):
     return lab.on("lan", f"curl -sSm3 {arguments}")
 
 
-def test_o5_o7_nodes_name_their_runtime(kubectl):
+def test_nodes_name_their_runtime(kubectl):
     assert len(re.findall(r" Ready .* containerd://", kubectl("get nodes -o wide"))) == len(lab.ADDRESSES)
 
 
-def test_o6_o11_o12_o24_a_node_port_follows_rollout_rollback_and_replacement(kubectl):
+def test_a_node_port_follows_rollout_rollback_and_replacement(kubectl):
     port = kubectl("get service v1 -o jsonpath={.spec.ports[0].nodePort}")
     for change, version in [
         ("set image deployment/v1 web=web:2", "2"),
@@ -38,7 +38,7 @@ def test_o6_o11_o12_o24_a_node_port_follows_rollout_rollback_and_replacement(kub
         eventually(lambda: {outside(f"{ip}:{port}/version") for ip in lab.ADDRESSES.values()} == {version})
 
 
-def test_o12_o13_load_balancer(kubectl, module_api):
+def test_load_balancer(kubectl, module_api):
     pools = lab.ROOT / "examples/load-balancer.yaml"
     try:
         # The pool can be created only once its definition is established.
@@ -57,7 +57,7 @@ def test_o12_o13_load_balancer(kubectl, module_api):
         kubectl(f"delete -n kube-system --ignore-not-found --wait=false -f {pools}")
 
 
-def test_o14_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
+def test_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
     host, cert, key = f"{module_api.namespace}.example", tmp_path / "cert", tmp_path / "key"
     lab.run(*f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={host} -out {cert} -keyout {key}".split())
     kubectl(f"create secret tls site --cert={cert} --key={key}")
@@ -71,7 +71,7 @@ def test_o14_ingress_by_host_and_path_with_tls(kubectl, module_api, tmp_path):
     assert " 404 " in eventually(lambda: outside(f"{options} -I http://c.{host}/"))
 
 
-def test_o15_o16_o17_a_tenant_has_its_own_quota_permissions_and_settings(api, module_api, kubectl):
+def test_a_tenant_has_its_own_quota_permissions_and_settings(api, module_api, kubectl):
     tenant = Kubectl(api)
     tenant("create quota small --hard=pods=1")
     tenant("create role reader --verb=list --resource=pods")
@@ -95,7 +95,7 @@ def test_o15_o16_o17_a_tenant_has_its_own_quota_permissions_and_settings(api, mo
     assert "Forbidden" in kubectl.run(f"get pods {account}").stderr
 
 
-def test_o10_o18_volumes_are_shared_and_outlive_a_container(api):
+def test_volumes_are_shared_and_outlive_a_container(api):
     kubectl, mounts = Kubectl(api), [{"name": "shared", "mountPath": "/shared"}]
     containers = [container(name=name, volumeMounts=mounts) for name in ("main", "second")]
     api.start(pod("app", *containers, volumes=[{"name": "shared", "emptyDir": {}}]))

@@ -28,7 +28,7 @@ def proxy_pod(system, node=W1):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_c1_o9_components_are_listed_as_pods(system, version):
+def test_components_are_listed_as_pods(system, version):
     kubectl = Kubectl(system, version)
     for name in CONTROL_PLANE:
         system.pods.wait_condition(f"{name}-{lab.MASTER}", "Ready")
@@ -41,7 +41,7 @@ def test_c1_o9_components_are_listed_as_pods(system, version):
     assert sum(name.startswith("coredns-") for name in running) == 2
 
 
-def test_c20_drain_names_the_proxys_pod(system):
+def test_drain_names_the_proxys_pod(system):
     name = proxy_pod(system)["metadata"]["name"]
     refused = Kubectl(system).run(f"drain {W1} --dry-run=client --pod-selector=k8s-app=kube-proxy")
     assert "cannot delete DaemonSet-managed Pods" in refused.stderr

@@ -1,4 +1,4 @@
-"""The walk-through rows that need several machines or a terminal, and `kubectl debug node`."""
+"""kubectl commands that need several machines or a terminal, and `kubectl debug node`."""
 
 import os
 import shlex
@@ -18,7 +18,7 @@ def rows(table):
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_c12_c13_killing_pid_1_from_a_shell_restarts_the_container(api, version):
+def test_killing_pid_1_from_a_shell_restarts_the_container(api, version):
     kubectl = Kubectl(api, version)
     ip = api.start(pod("web", {"name": "main", "image": "web:1"}))["status"]["podIP"]
     eventually(lambda: requests.get(f"http://{ip}", timeout=5).ok)
@@ -38,7 +38,7 @@ def test_c12_c13_killing_pid_1_from_a_shell_restarts_the_container(api, version)
 
 @serial
 @pytest.mark.parametrize("version", VERSIONS)
-def test_c18_c22_node_table_and_uncordon(admin, version):
+def test_node_table_and_uncordon(admin, version):
     kubectl = Kubectl(admin, version)
     admin.nodes.wait_condition("w2-k8s", "Ready")
     kubectl("cordon w2-k8s")
@@ -53,7 +53,7 @@ def test_c18_c22_node_table_and_uncordon(admin, version):
 
 
 @serial
-def test_c17_c20_c21_cordon_and_drain_a_worker(api, kubectl):
+def test_cordon_and_drain_a_worker(api, kubectl):
     web, agent = f"web-{api.namespace}", f"agent-{api.namespace}"
     is_worker = {"key": "kubernetes.io/hostname", "operator": "In", "values": lab.WORKERS}
     terms = {"nodeSelectorTerms": [{"matchExpressions": [is_worker]}]}
@@ -88,7 +88,7 @@ def test_c17_c20_c21_cordon_and_drain_a_worker(api, kubectl):
     api.nodes.wait(node, lambda it: not it["spec"].get("taints"))
 
 
-def test_c27_rollout_exceeds_its_progress_deadline(api, kubectl):
+def test_rollout_exceeds_its_progress_deadline(api, kubectl):
     kubectl("create deployment web --image=web:1 --replicas=3")
     kubectl("rollout status deployment web")
     kubectl("set image deployment web web=web:missing")

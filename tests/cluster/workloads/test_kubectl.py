@@ -52,8 +52,6 @@ def test_rollout(api, kubectl, kind):
 
 
 def test_scale_and_cordon(api, kubectl):
-    """Walk-through rows C8 and C17."""
-
     def spread(replicas):
         assert kubectl(f"scale deployment web --replicas={replicas}") == "deployment.apps/web scaled\n"
         nodes = nodes_of(wait_pods(api, "web", replicas))
@@ -70,7 +68,7 @@ def test_scale_and_cordon(api, kubectl):
 
 
 def test_drain(api, kubectl):
-    """Walk-through rows C20 and C21, with a budget."""
+    """With a disruption budget."""
     eventually(lambda: not api.within(None).pods.list())
     api.daemonsets.create(workload("agent"))
     api.deployments.create(workload("web", replicas=3))
