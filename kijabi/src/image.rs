@@ -4,7 +4,6 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use clap::{Args, Subcommand};
 use kijabi_agent::containerd::{Paths, registries};
 use kijabi_agent::image::import::import_from;
 use kijabi_agent::image::reference;
@@ -12,42 +11,9 @@ use kijabi_agent::runtime::cri::{Cri, socket_path};
 use kijabi_agent::runtime::{Image, Runtime as _};
 
 use crate::cli::DataDir;
-use crate::run::up;
-use crate::setup::settings::Settings;
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Command {
-    /// Import archives of `docker save`, `podman save` or other OCI tools into this node.
-    Import {
-        /// Archives, plain or compressed with gzip, zstd, bzip2, xz or lz4; `-` is standard input.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-        /// The repository for an OCI archive that names only a tag.
-        #[arg(long)]
-        base_name: Option<String>,
-        #[command(flatten)]
-        node: Node,
-    },
-    /// List the images on this node.
-    #[command(visible_alias = "ls")]
-    List(Node),
-    /// Check a registries.yaml, and show what containerd is given from it.
-    Registries {
-        /// The file; the one that this node reads if not given.
-        file: Option<PathBuf>,
-        #[command(flatten)]
-        data: DataDir,
-    },
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Node {
-    #[command(flatten)]
-    data: DataDir,
-    /// The socket of the node's runtime; found through --data-dir if not given.
-    #[arg(long)]
-    container_runtime_endpoint: Option<PathBuf>,
-}
+use crate::cli::image::{Command, Node};
+use crate::machine::layout;
+use crate::machine::settings::Settings;
 
 impl Node {
     fn socket(self) -> anyhow::Result<PathBuf> {
@@ -71,7 +37,7 @@ fn paths(data: &DataDir) -> Paths {
     if direct.containerd.exists() {
         direct
     } else {
-        Paths::new(&data.data_dir.join(up::AGENT_FOLDER))
+        Paths::new(&data.data_dir.join(layout::AGENT_FOLDER))
     }
 }
 

@@ -6,11 +6,16 @@
 
 mod backup;
 mod cli;
+mod cluster;
+mod commands;
 mod container_image;
 mod demo;
 mod image;
+mod machine;
 mod member;
 mod migrate;
+mod operate;
+mod process;
 mod run;
 mod setup;
 mod testing;
@@ -18,8 +23,6 @@ mod testing;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
-
-use crate::run::roles;
 
 fn main() -> ExitCode {
     kijabi_server::memory::use_small_pages();
@@ -29,27 +32,27 @@ fn main() -> ExitCode {
     let program = arguments.next().unwrap_or_default();
     let rest: Vec<OsString> = arguments.collect();
     if Path::new(&program).file_name().is_some_and(|name| name == "etcd") {
-        return roles::store::main("etcd", &rest);
+        return run::store::main("etcd", &rest);
     }
     if rest.starts_with(&["store".into(), "member".into()]) {
         return member::main(&rest[2..]);
     }
     if rest.first().is_some_and(|first| first == "store") {
-        return roles::store::main("kijabi store", &rest[1..]);
+        return run::store::main("kijabi store", &rest[1..]);
     }
     let ran = match cli::kube::linked(Path::new(&program)) {
         Some(linked) => match cli::kube::parse_linked(linked, rest).transpose() {
-            Some(parsed) => parsed.and_then(roles::run),
+            Some(parsed) => parsed.and_then(commands::run),
             None => {
                 let version = kijabi_apiserver::version::GIT_VERSION;
-                return roles::store::print(&format!("Kubernetes {version}"));
+                return run::store::print(&format!("Kubernetes {version}"));
             }
         },
         None => match kijabi_inspect::plug_in(Path::new(&program), &rest) {
             Some(command) => kijabi_inspect::run(command),
-            None => cli::config_file::expand(rest)
-                .and_then(cli::kube::expand)
-                .and_then(|all| roles::run(cli::kube::parse(std::iter::once(program).chain(all)))),
+            None => cli::config_file::expand(rest).and_then(cli::kube::expand).and_then(|all| {
+                commands::run(cli::kube::parse(std::iter::once(program).chain(all)))
+            }),
         },
     };
     match ran {

@@ -6,15 +6,15 @@
 //! error.
 
 pub(crate) mod cluster;
-pub(crate) mod flags;
 mod print;
 
 use kijabi_server::backup::{
     EndpointHash, HashCheck, Import, Restored, SnapshotFile, hash_of_endpoint, save,
 };
 
-use crate::run::component;
-use flags::{Backup, Format};
+use crate::cli::backup as flags;
+use crate::cli::backup::{Backup, Format};
+use crate::process::component;
 
 /// Runs `kijabi backup`.
 pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use kijabi_server::backup::{EndpointHash, FileStatus, Restored};
 
-use super::flags::Format;
+use crate::cli::backup::Format;
 
 /// A snapshot's numbers.
 pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> {

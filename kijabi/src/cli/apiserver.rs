@@ -10,8 +10,8 @@ use kijabi_apiserver::certificates::TlsConfig;
 use kijabi_apiserver::{ClusterDefaults, Config};
 
 use super::kube::{apis, boolean};
+use super::testing::Controllers;
 use super::{Apiserver, duration};
-use crate::testing::Controllers;
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "TLS, authorization and bootstrap")]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::backup::cluster::Location;
-use crate::cli::DataDir;
-use crate::cli::ingress::IngressPorts;
-use crate::setup::node_flags;
+use super::DataDir;
+use crate::machine::ingress::IngressPorts;
+use crate::machine::location::Location;
+use crate::machine::node_flags;
 
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub(crate) struct Machine {
     #[arg(long, default_value_t = 10250)]
     pub(crate) kubelet_port: u16,
     /// Port on loopback that leads to whichever API server is ready.
-    #[arg(long, default_value_t = crate::setup::settings::LOCAL_API_PORT)]
+    #[arg(long, default_value_t = crate::machine::settings::LOCAL_API_PORT)]
     pub(crate) local_api_port: u16,
     /// Ports at which a machine with the control plane serves Ingresses, once there are any, or `none`.
     #[arg(long, default_value_t)]

@@ -5,16 +5,18 @@
 //! it has one (`--secure-port`, `--advertise-address`, `--etcd-servers`, …).
 
 mod apiserver;
+pub(crate) mod backup;
 pub(crate) mod config_file;
 mod history_flags;
-pub(crate) mod ingress;
+pub(crate) mod image;
 pub(crate) mod kube;
 pub(crate) mod machine;
-pub(crate) mod manual;
 pub(crate) mod network_flags;
 pub(crate) mod plugin_flags;
 pub(crate) mod rotation;
 mod security;
+pub(crate) mod serving;
+pub(crate) mod testing;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -24,10 +26,9 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use k8s_openapi::jiff::SignedDuration;
 
-use crate::backup::flags as backup;
-use crate::cli::ingress::IngressPorts;
-use crate::run::serving::ServingFlags;
-use crate::testing;
+use self::serving::ServingFlags;
+use crate::machine::ingress::IngressPorts;
+
 pub(crate) use security::SecurityFlags;
 
 const OTHER_FLAGS: &str = "The other flags of the Kubernetes program of this name are known, too: each \
@@ -44,7 +45,7 @@ pub(crate) fn test_cluster(arguments: &[OsString]) -> Option<Cli> {
         #[arg(long, env = LOG_VARIABLE, default_value = LOG_DEFAULT)]
         log: String,
         #[command(flatten)]
-        cluster: testing::cluster::TestCluster,
+        cluster: testing::TestCluster,
     }
     arguments.first().filter(|first| *first == "test-cluster")?;
     let Alone { log, cluster } = Alone::try_parse_from(arguments).ok()?;
@@ -112,9 +113,9 @@ pub(crate) enum Command {
     /// Run a node agent, or many simulated ones.
     Agent(Box<Agent>),
     /// Write a directory for controller-runtime's KUBEBUILDER_ASSETS and print its path.
-    Envtest(testing::assets::Envtest),
+    Envtest(testing::Envtest),
     /// Run a throwaway cluster for tests: without root, on a free port, removed when it ends.
-    TestCluster(testing::cluster::TestCluster),
+    TestCluster(testing::TestCluster),
     /// Benchmark an etcd endpoint or a Kubernetes cluster.
     Bench(Box<kijabi_benches::load::Bench>),
     /// Back up a cluster; save, inspect and restore snapshots of a store.
@@ -128,7 +129,7 @@ pub(crate) enum Command {
     Kubeconfig(Kubeconfig),
     /// Import and list the container images of this machine's node.
     #[command(subcommand)]
-    Image(crate::image::Command),
+    Image(crate::cli::image::Command),
     /// Assemble the demo web server's image and import it, or write it to a file.
     DemoImage(DemoImage),
     /// Write this program's own container image to a file.
@@ -189,7 +190,7 @@ impl ApiFlags {
             advertise_address: self.advertise_address,
             service_cidr,
             anonymous_auth: self.anonymous_auth,
-            hostname: crate::run::component::host_name(),
+            hostname: crate::process::component::host_name(),
             ..kijabi_apiserver::Config::default()
         }))
     }
@@ -438,17 +439,10 @@ pub(crate) fn ipv4_range(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory as _, Parser as _};
+    use clap::CommandFactory as _;
 
     #[test]
     fn the_command_line_is_consistent() {
         super::Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn the_store_takes_no_flags_of_others() {
-        let cli = super::Cli::parse_from(["kijabi", "--log=debug", "store"]);
-        let error = crate::run::roles::run(cli).unwrap_err().to_string();
-        assert!(error.contains("`store` has to come first"), "{error}");
     }
 }

@@ -3,26 +3,20 @@
 //! Owns: the subcommands and what they print. Must not know: how a change is made. A newcomer's
 //! trap: ids are hexadecimal on the command line and in what is printed, as with etcdctl.
 
-pub(crate) mod client;
-pub(crate) mod peer_port;
 mod replace;
-pub(crate) mod survey;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use kijabi_pki::StorePki;
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kijabi_proto::etcdserverpb as pb;
 
-use crate::run::up;
-use crate::setup::settings::Settings;
-use client::Client;
-pub(crate) use replace::is_alive;
+use crate::cluster::access::{Access, initial_cluster};
+use crate::cluster::store::Client;
+use crate::machine::settings::Settings;
 
 /// List, add, remove, promote, update or replace the members of a store.
 #[derive(Debug, Parser)]
@@ -35,62 +29,6 @@ struct Cli {
     data_dir: PathBuf,
     #[command(subcommand)]
     command: Command,
-}
-
-/// How the store is reached.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Access {
-    /// Client URLs of members, separated by commas; the first that answers is asked.
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        env = "ETCDCTL_ENDPOINTS",
-        default_value = "http://127.0.0.1:2379"
-    )]
-    pub(crate) endpoints: Vec<String>,
-    /// CA of the members' certificates, for https endpoints.
-    #[arg(long, global = true, env = "ETCDCTL_CACERT")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// This client's certificate.
-    #[arg(long, global = true, env = "ETCDCTL_CERT", requires = "key")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Its private key.
-    #[arg(long, global = true, env = "ETCDCTL_KEY", requires = "cert")]
-    pub(crate) key: Option<PathBuf>,
-    /// User and password as `name:password`, if authentication is on.
-    #[arg(long, global = true, env = "ETCDCTL_USER")]
-    pub(crate) user: Option<String>,
-    /// Seconds that one request may take.
-    #[arg(long, global = true, default_value_t = 10)]
-    pub(crate) command_timeout: u64,
-}
-
-impl Access {
-    /// The member of the machine with this data directory, with the certificates that the other
-    /// members accept.
-    pub(crate) fn of_machine(data: &Path) -> Self {
-        let pki = StorePki::at(&data.join(up::PKI_FOLDER));
-        let (cert, key) = pki.client();
-        let has_all = [&pki.ca(), &cert, &key].iter().all(|path| path.exists());
-        Self {
-            endpoints: vec![up::store_socket(data)],
-            cacert: has_all.then(|| pki.ca()),
-            cert: has_all.then_some(cert),
-            key: has_all.then_some(key),
-            user: None,
-            command_timeout: 10,
-        }
-    }
-
-    /// The same credentials for other endpoints.
-    pub(crate) fn at(&self, endpoints: Vec<String>) -> Self {
-        Self { endpoints, ..self.clone() }
-    }
-
-    fn timeout(&self) -> Duration {
-        Duration::from_secs(self.command_timeout)
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -220,15 +158,6 @@ async fn list(client: &Client) -> anyhow::Result<()> {
         ));
     }
     Ok(())
-}
-
-/// The members as `--initial-cluster` takes them; `name` is the one that has not told its own yet.
-pub(crate) fn initial_cluster(name: &str, added: u64, members: &[pb::Member]) -> String {
-    let pairs = members.iter().flat_map(|member| {
-        let name = if member.id == added { name } else { &member.name };
-        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
-    });
-    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// How the added member is to be started, as etcdctl prints it.

@@ -12,9 +12,11 @@ use kijabi_common::clock;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_server::config::{self, Config, Parsed};
 
-use super::client::Client;
-use super::{Access, initial_cluster, say};
-use crate::run::{component, roles};
+use super::say;
+use crate::cluster::access::{Access, initial_cluster, is_alive};
+use crate::cluster::store::Client;
+use crate::process::component;
+use crate::run;
 
 /// Between two tries to promote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,8 +24,6 @@ const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_LIMIT: Duration = Duration::from_secs(15);
 /// What the leader says until then.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// How long the member that is to go may take to show that it is alive.
-const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub(crate) struct Replace {
@@ -86,7 +86,7 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
             std::future::pending::<anyhow::Result<()>>().await
         };
         tokio::select! {
-            ended = roles::store::serve(config, shutdown) => ended,
+            ended = run::store::serve(config, shutdown) => ended,
             never = promoting => never,
         }
     })
@@ -181,17 +181,6 @@ fn find<'a>(members: &'a [pb::Member], wanted: &str) -> Option<&'a pb::Member> {
     let by_name = members.iter().find(|member| member.name == wanted);
     let id = u64::from_str_radix(wanted, 16).ok();
     by_name.or_else(|| members.iter().find(|member| Some(member.id) == id))
-}
-
-/// Whether the member answers on one of its client URLs.
-pub(crate) async fn is_alive(access: &Access, member: &pb::Member) -> bool {
-    let endpoints = member.client_ur_ls.clone();
-    let asked = async {
-        let client = Client::connect(&Access { endpoints, ..access.clone() }).await?;
-        client.member_id().await
-    };
-    let answer = tokio::time::timeout(ALIVE_TIMEOUT, asked).await;
-    matches!(answer, Ok(Ok(id)) if id == member.id)
 }
 
 /// Waits until the new member has caught up, and makes it a voter.

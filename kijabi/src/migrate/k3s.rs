@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::arguments::Arguments;
 use super::{Cluster, Old, names_in, objects, served_range};
-use crate::setup::encryption;
+use crate::machine::encryption;
 
 /// Where k3s is told how to be.
 pub(super) const SETTINGS: &str = "/etc/rancher/k3s/config.yaml";

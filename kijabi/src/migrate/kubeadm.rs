@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use super::arguments::Arguments;
 use super::{Cluster, Old, names_in, objects, served_range};
 use crate::cli::machine::POD_NETWORK_CIDR;
-use crate::setup::encryption;
+use crate::machine::encryption;
 
 /// What the manifests call the folder.
 const FOLDER: &str = "/etc/kubernetes";

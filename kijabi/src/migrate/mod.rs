@@ -23,9 +23,10 @@ use x509_parser::extensions::GeneralName;
 
 use crate::backup::cluster as cluster_backup;
 use crate::cli::machine as flags;
-use crate::run::up;
-use crate::setup::settings::{Cluster, Settings};
-use crate::setup::{encryption, say, sealed};
+use crate::machine::settings::{Cluster, Settings};
+use crate::machine::{encryption, layout, sealed};
+use crate::process::say;
+
 pub(crate) use k3s::release_nodes;
 
 /// What a certificate of an API server is always for, before the cluster's domain.
@@ -89,12 +90,12 @@ impl Old {
         cluster_backup::staged(data, |staging| {
             // Whoever took a snapshot may have let the old cluster go on.
             cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
-            let survey = survey::Survey::of(&staging.join(up::STORE_FOLDER))?;
+            let survey = survey::Survey::of(&staging.join(layout::STORE_FOLDER))?;
             if !self.files.contains_key(encryption::FILE) {
                 survey.check()?;
             }
             found = Some(survey);
-            let pki = data.join(up::PKI_FOLDER);
+            let pki = data.join(layout::PKI_FOLDER);
             self.files.iter().try_for_each(|(file, text)| sealed::check_free(&pki, file, text))?;
             self.files.iter().try_for_each(|(file, text)| sealed::write_file(&pki, file, text))
         })?;

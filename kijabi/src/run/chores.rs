@@ -7,9 +7,9 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
 use super::balancer::Balancer;
-use super::servers::Servers;
 use super::up;
-use crate::setup::skew;
+use crate::cluster::skew;
+use crate::machine::servers::Servers;
 
 /// The owner of such a task.
 pub(super) fn owner() -> Owner {
@@ -42,6 +42,6 @@ pub(super) fn label_node(admin: Client, node_name: String, stop: &Shutdown) {
 /// Keeps the metrics of this machine's certificates up to date.
 pub(super) fn follow_certificates(data: &std::path::Path, stop: &Shutdown) {
     let data = data.to_owned();
-    let follow = move || super::vitals::follow_certificates(data.clone());
+    let follow = move || crate::machine::vitals::follow_certificates(data.clone());
     owner().spawn_until("certificate-metrics", stop, follow);
 }

@@ -15,8 +15,9 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_pki::Pki;
 use tokio::task::JoinSet;
 
-use super::{component, serving, up};
-use crate::cli::ingress::IngressPorts;
+use super::{serving, up};
+use crate::machine::ingress::IngressPorts;
+use crate::process::component;
 
 /// The names of roles in logs, metrics and health checks.
 pub(crate) const SCHEDULER: &str = "kube-scheduler";

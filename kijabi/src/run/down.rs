@@ -2,19 +2,12 @@
 //!
 //! The store, the certificates and persistent volumes stay; `kijabi reset` removes those.
 
-use std::path::Path;
-use std::time::Duration;
-
 use anyhow::Context as _;
-use kijabi_common::clock;
-use rustix::process::{Pid, Signal};
 
 use crate::cli;
-use crate::run::up;
-use crate::setup::{layout, lock, say};
-
-/// How long a running cluster may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(20);
+use crate::machine::layout;
+use crate::machine::pid::stop_running;
+use crate::process::say;
 
 /// Stops the cluster of this folder if it runs, and removes what it made outside its folder.
 pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
@@ -24,64 +17,9 @@ pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
         return Ok(());
     }
     stop_running(data).await?;
-    let agent = data.join(up::AGENT_FOLDER);
+    let agent = data.join(layout::AGENT_FOLDER);
     if agent.exists() {
         kijabi_agent::teardown(&agent).await.context("cannot remove the node's pods")?;
     }
     Ok(())
-}
-
-/// The process that runs this folder's cluster. The pid file alone does not tell: the number may
-/// have passed to another program, so what it was started as must be a `kijabi up` or `kijabi run`.
-pub(crate) fn running(data: &Path) -> Option<Pid> {
-    let text = std::fs::read_to_string(data.join(up::PID_FILE)).unwrap_or_default();
-    text.trim().parse().ok().and_then(as_cluster).or_else(|| lock_holder(data))
-}
-
-/// The `kijabi run` that has the directory's lock open, for when the pid file is lost. The lock's file
-/// may be lost with it.
-fn lock_holder(data: &Path) -> Option<Pid> {
-    let data = data.canonicalize().ok()?;
-    let names = [data.join(lock::FILE), data.join(format!("{} (deleted)", lock::FILE))];
-    let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut pids =
-        processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
-    pids.find(|pid| {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
-        let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|it| names.contains(&it)))
-    })
-}
-
-fn as_cluster(pid: i32) -> Option<Pid> {
-    let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let mut arguments = arguments.split(|byte| *byte == 0);
-    let is_kijabi = arguments.next()?.ends_with(b"kijabi");
-    let is_cluster = arguments.any(|argument| argument == b"up" || argument == b"run");
-    (is_kijabi && is_cluster).then(|| Pid::from_raw(pid)).flatten()
-}
-
-/// Stops the process that runs this folder's cluster, if there is one; pods stay.
-pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
-    let Some(pid) = running(data) else { return Ok(()) };
-    let _ = rustix::process::kill_process(pid, Signal::TERM);
-    if !ends_in_time(pid).await {
-        tracing::warn!("the cluster did not stop in time and is killed");
-        rustix::process::kill_process(pid, Signal::KILL).context("cannot kill the cluster")?;
-        anyhow::ensure!(ends_in_time(pid).await, "the cluster's process did not exit");
-    }
-    Ok(())
-}
-
-/// Waits until a process has released its locks and ports. It loses its command line before that.
-async fn ends_in_time(pid: Pid) -> bool {
-    let (path, start) = (format!("/proc/{}/status", pid.as_raw_nonzero()), clock::now());
-    while start.elapsed() < STOP_MAX {
-        let Ok(status) = std::fs::read_to_string(&path) else { return true };
-        if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
-            return true;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    false
 }

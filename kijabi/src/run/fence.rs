@@ -13,10 +13,11 @@ use anyhow::{Context as _, anyhow};
 use futures::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::member::client::Client as StoreClient;
-use crate::member::{Access, peer_port};
-use crate::setup::place::{KnownStore, Place};
-use crate::setup::settings::Settings;
+use crate::cluster::access::Access;
+use crate::cluster::peer_port;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::place::{KnownStore, Place};
+use crate::machine::settings::Settings;
 
 const FILE: &str = "fenced";
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -19,8 +19,8 @@ use kijabi_network::floating::{give_up, hold};
 use kube::Api;
 
 use super::probe::{ANSWER_MAX, Health, Probe};
-use crate::member::Access;
-use crate::member::client::Client as StoreClient;
+use crate::cluster::access::Access;
+use crate::cluster::store::Client as StoreClient;
 
 pub(crate) const LEASE: &str = "kijabi-floating-address";
 const PROBE_EVERY: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! This machine's part in a rotation of the CAs or the encryption key (`setup::rotation`).
+//! This machine's part in a rotation of the CAs or the encryption key (`operate::rotation`).
 //!
 //! Both functions resolve when the roles have to start anew with the files that they have written.
 //! A machine reports only what it runs with, so after that restart.
@@ -20,13 +20,12 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{key_sync, up};
-use crate::setup::description::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
-use crate::setup::identity::{NodeIdentity, REFUSED};
-use crate::setup::rotation::record::{self, Change, Record};
-use crate::setup::rotation::{FAILED, STAGE_ANNOTATION};
-use crate::setup::settings::Settings;
-use crate::setup::{discovery, encryption, init, token};
+use crate::cluster::description::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
+use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
+use crate::cluster::{discovery, key_sync, rotation as record};
+use crate::machine::identity::{NodeIdentity, REFUSED};
+use crate::machine::settings::Settings;
+use crate::machine::{api, encryption, layout};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(15) };
 
@@ -88,7 +87,7 @@ pub(super) async fn on_control_plane(
     api: &ApiServer,
     admin: &Client,
 ) {
-    let (pki, name) = (data.join(up::PKI_FOLDER), &settings.node_name);
+    let (pki, name) = (data.join(layout::PKI_FOLDER), &settings.node_name);
     let act = async |secret: Option<&Secret>| {
         let Some(secret) = secret else {
             description::update_ca(admin, api.pki().ca_pem()).await?;
@@ -105,7 +104,7 @@ pub(super) async fn on_control_plane(
             Ok(None) => Ok(Then::Stay),
             Ok(Some((Then::Restart, _))) => Ok(Then::Restart),
             Ok(Some((Then::Stay, receipt))) => {
-                init::is_ready(&token::client(data).await?).await?;
+                api::is_ready(&api::client(data).await?).await?;
                 key_sync::note(data, settings).await?;
                 report(admin, name, STAGE_ANNOTATION, &receipt).await?;
                 Ok(Then::Stay)

@@ -20,34 +20,33 @@ use kijabi_server::Member;
 use kijabi_server::config::TlsFiles;
 use tokio::net::TcpListener;
 
-use super::balancer;
-use super::balancer::Balancer;
+use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients, Roles};
-use super::servers::Servers;
-use super::{chores, fence, floating, holder, key_sync, keys, moved, restored, stored, vitals};
+use super::{chores, fence, floating, keys, moved, restored, up};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::run::{component, logging, up};
-use crate::setup::identity::NodeIdentity;
-use crate::setup::settings::{ControlPlane, Settings};
-use crate::setup::{address, encryption, expiry, layout, store_args};
+use crate::cluster::key_sync;
+use crate::machine::identity::NodeIdentity;
+use crate::machine::layout::{self, LAST_ERROR};
+use crate::machine::servers::Servers;
+use crate::machine::settings::{ControlPlane, Settings};
+use crate::machine::{address, encryption, expiry, holder, store_args, stored, vitals};
+use crate::process::{component, logging};
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
-/// Why the last run has failed, for `kijabi status`.
-pub(crate) const LAST_ERROR: &str = "last-error";
 
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
-    let data = up::folder(&args.data.data_dir)?;
+    let data = layout::folder(&args.data.data_dir)?;
     let (data, mut settings) = Settings::of_machine(&data)?;
-    let pid_file = data.join(up::PID_FILE);
-    let lock = crate::setup::lock::hold(&data)?;
+    let pid_file = data.join(layout::PID_FILE);
+    let lock = crate::machine::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .context("cannot write the pid file")?;
     let _ = std::fs::remove_file(data.join(LAST_ERROR));
-    logging::copy_for_kubectl(&data.join(up::AGENT_FOLDER));
+    logging::copy_for_kubectl(&data.join(layout::AGENT_FOLDER));
     // It stays while the roles start anew: clients wait in its queue.
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
     let ended = loop {
@@ -82,7 +81,7 @@ async fn control_plane(
     local: &Arc<TcpListener>,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     layout::check_keys(data, true)?;
     expiry::remove_postdated(data)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
@@ -144,7 +143,10 @@ async fn with_store(
 ) -> anyhow::Result<()> {
     let api = ApiServer::start(apiserver_config(settings, plane, data)?).await?;
     let pki = api.pki().clone();
-    write_private(&data.join(up::ADMIN_KUBECONFIG), settings.admin_kubeconfig(&pki)?.as_bytes())?;
+    write_private(
+        &data.join(layout::ADMIN_KUBECONFIG),
+        settings.admin_kubeconfig(&pki)?.as_bytes(),
+    )?;
     let via_local = pki.admin_kubeconfig_via(local.local_addr().context("a bound socket")?)?;
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
@@ -163,7 +165,7 @@ async fn with_store(
         if let Some(address) = settings.cluster.floating_address {
             let (client, ca_pem) = (admin.clone(), pki.ca_pem().to_owned());
             let identity = holder::name(data, &settings.node_name)?;
-            let store = crate::member::Access::of_machine(data);
+            let store = crate::cluster::access::Access::of_machine(data);
             let options = floating::Options { address, client, identity, own, ca_pem, store };
             roles.start("floating-address", options, floating::run);
         }
@@ -297,7 +299,7 @@ fn start_agent(
     files: &NodeIdentity,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
-    let folder = data.join(up::AGENT_FOLDER);
+    let folder = data.join(layout::AGENT_FOLDER);
     std::fs::create_dir_all(&folder).context("cannot create the agent's directory")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
     config.cni.clone_from(&settings.cni);
@@ -342,8 +344,8 @@ fn store_config(
     let joins = !plane.store_joins.is_empty();
     Ok(kijabi_server::Config {
         name: settings.node_name.clone(),
-        data_dir: data.join(up::STORE_FOLDER),
-        listen_client_urls: vec![up::store_socket(data), url(plane.store_client_port)],
+        data_dir: data.join(layout::STORE_FOLDER),
+        listen_client_urls: vec![layout::store_socket(data), url(plane.store_client_port)],
         advertise_client_urls: vec![url(plane.store_client_port)],
         listen_peer_urls: vec![url(plane.store_peer_port)],
         initial_advertise_peer_urls: vec![url(plane.store_peer_port)],
@@ -365,8 +367,8 @@ fn apiserver_config(
     let mut config = flags.apply(kijabi_apiserver::Config {
         listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
         advertise_address: Some(settings.node_ip),
-        etcd_endpoints: vec![up::store_socket(data)],
-        pki_dir: data.join(up::PKI_FOLDER),
+        etcd_endpoints: vec![layout::store_socket(data)],
+        pki_dir: data.join(layout::PKI_FOLDER),
         service_cidr: service_cidr.map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?,
         cluster_domain: settings.cluster.service_dns_domain.clone(),
         extra_names: settings.api_names(),
@@ -374,7 +376,7 @@ fn apiserver_config(
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()
     });
-    config.history.directory.get_or_insert_with(|| data.join(up::HISTORY_FOLDER));
+    config.history.directory.get_or_insert_with(|| data.join(layout::HISTORY_FOLDER));
     if config.encryption_provider_config.is_none() {
         config.encryption_provider_config = encryption::find(&config.pki_dir);
     }

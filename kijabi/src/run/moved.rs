@@ -20,13 +20,14 @@ use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
 use super::probe::{ANSWER_MAX, Health, Probe};
-use super::servers::Servers;
-use crate::member::client::Client as StoreClient;
-use crate::member::survey::other_endpoints;
-use crate::member::{Access, peer_port};
-use crate::setup::place::Place;
-use crate::setup::settings::Settings;
-use crate::setup::{description, init, pem};
+use crate::cluster::access::Access;
+use crate::cluster::store::Client as StoreClient;
+use crate::cluster::survey::other_endpoints;
+use crate::cluster::{description, peer_port};
+use crate::machine::place::Place;
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
+use crate::machine::{api, pem};
 
 const ASK_MAX: Duration = Duration::from_secs(5);
 /// An update first waits for silence at the old address.
@@ -120,7 +121,7 @@ async fn send_hints(admin: &Client, own: SocketAddr, to_all: bool) -> anyhow::Re
     let workers = Api::<Node>::all(admin.clone()).list(&workers.match_any()).await?;
     let socket = UdpSocket::bind((own.ip(), 0)).await?;
     let hint = [HINT, &own.port().to_be_bytes()].concat();
-    let lost = workers.items.into_iter().filter(|node| to_all || init::ready(node).is_err());
+    let lost = workers.items.into_iter().filter(|node| to_all || api::ready(node).is_err());
     for worker in lost.filter_map(agent_of) {
         // One that cannot be reached gets the next.
         let _ = socket.send_to(&hint, worker).await;
@@ -182,5 +183,5 @@ async fn is_api_server(server: SocketAddr, ca_pem: &str) -> anyhow::Result<()> {
     let mut config = kube::Config::new(format!("https://{server}").parse()?);
     config.root_cert = Some(pem::certificates(ca_pem)?);
     config.tls_server_name = Some(API_NAME.to_owned());
-    init::is_ready(&Client::try_from(config)?).await
+    api::is_ready(&Client::try_from(config)?).await
 }

@@ -44,7 +44,7 @@ pub(crate) struct Probe {
 impl Probe {
     /// Servers must show a certificate of this authority.
     pub(crate) fn new(ca_pem: &str) -> anyhow::Result<Self> {
-        Ok(Self { ca_der: crate::setup::pem::certificates(ca_pem)?, clients: Mutex::default() })
+        Ok(Self { ca_der: crate::machine::pem::certificates(ca_pem)?, clients: Mutex::default() })
     }
 
     /// Looks at a server. It gets `patience` to say that it is ready, [`ANSWER_SOON`] at least.

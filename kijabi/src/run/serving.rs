@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,9 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use super::{clients, component};
+use super::clients;
+use crate::cli::serving::ServingFlags;
+use crate::process::component;
 
 /// A component's usual port.
 #[derive(Clone, Copy, Debug)]
@@ -64,22 +65,6 @@ const CONNECTION_LIFE_MAX: Duration = Duration::from_secs(20);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 const REVIEW_TRIES: u32 = 3;
 const REVIEW_RETRY: Duration = Duration::from_millis(100);
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct ServingFlags {
-    /// Address at which /healthz, /livez, /readyz and /metrics are served.
-    #[arg(long, default_value = "127.0.0.1")]
-    bind_address: IpAddr,
-    /// Their HTTPS port, 0 for none [default: 10259 for the scheduler, 10257 for the controllers].
-    #[arg(long)]
-    secure_port: Option<u16>,
-    /// Serving certificate; a self-signed one if not given.
-    #[arg(long, requires = "tls_private_key_file")]
-    tls_cert_file: Option<PathBuf>,
-    /// Its private key.
-    #[arg(long, requires = "tls_cert_file")]
-    tls_private_key_file: Option<PathBuf>,
-}
 
 /// Serves the port of a component that shares its process with other roles.
 pub(crate) async fn start_in_machine(

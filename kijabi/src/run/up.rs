@@ -5,8 +5,7 @@
 //! machines: the API server dials the store, everything else dials the API server.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -22,24 +21,16 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
+use super::clients::{self, ControlPlaneClients, Roles};
 use crate::cli;
-use crate::run::clients::{self, ControlPlaneClients, Roles};
-use crate::run::component;
+use crate::machine::layout::{
+    ADMIN_KUBECONFIG, AGENT_FOLDER, HISTORY_FOLDER, PID_FILE, PKI_FOLDER, STORE_FOLDER, folder,
+    store_socket,
+};
+use crate::process::component;
 
-/// The administrator's kubeconfig in the cluster's folder.
-pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
-/// The agent's folder in the cluster's folder.
-pub(crate) const AGENT_FOLDER: &str = "agent";
-/// The history's directory in the data directory.
-pub(crate) const HISTORY_FOLDER: &str = "history";
-/// The store's folder in the cluster's folder.
-pub(crate) const STORE_FOLDER: &str = "store";
-/// The folder of certificates and keys in the cluster's folder.
-pub(crate) const PKI_FOLDER: &str = "pki";
 /// Who the ingress controller is.
 pub(crate) const INGRESS_USER: &str = "system:kijabi-ingress";
-/// Names the running process.
-pub(crate) const PID_FILE: &str = "kijabi.pid";
 /// How long the certificates last that the controllers sign.
 const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Poll interval until the Node exists.
@@ -49,8 +40,8 @@ const NODE_POLL: Duration = Duration::from_millis(500);
 pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> {
     let data = folder(&args.data.data_dir)?;
     let node_name = args.node_name.clone().unwrap_or_else(component::host_name);
-    crate::setup::layout::check_keys(&data, false)?;
-    crate::setup::expiry::remove_postdated(&data)?;
+    crate::machine::layout::check_keys(&data, false)?;
+    crate::machine::expiry::remove_postdated(&data)?;
     let member = start_store(&args, &data, &node_name).await?;
     let ended = with_store(&args, &data, &node_name, &member, &shutdown).await;
     // Whatever the reason is: a process must not end while the store is at work.
@@ -85,7 +76,7 @@ async fn with_store(
             () = shutdown.wait() => Ok(()),
             ended = roles.first_end() => ended,
             () = api.wait() => Err(anyhow::anyhow!("the API server stopped")),
-            never = super::vitals::follow_store(member) => match never {},
+            never = crate::machine::vitals::follow_store(member) => match never {},
             ended = member.wait() => ended.context("the store stopped"),
         },
     };
@@ -94,33 +85,10 @@ async fn with_store(
     ended
 }
 
-/// The cluster's folder, for root only.
-pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
-    anyhow::ensure!(
-        !path.join("member").exists(),
-        "{0} is the data directory of a store or of etcd: use another one (to begin with that data: \
-         kijabi import {0} --data-dir NEW/store, then kijabi up --data-dir NEW)",
-        path.display()
-    );
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("cannot create the data directory {}", path.display()))?;
-    let closed = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700));
-    closed.with_context(|| {
-        format!("cannot restrict the permissions of the data directory {}", path.display())
-    })?;
-    path.canonicalize()
-        .with_context(|| format!("cannot read the data directory {}", path.display()))
-}
-
 /// The service address of the cluster's DNS; none if services have no room for it.
 pub(crate) fn dns_address(service_cidr: &str) -> Vec<IpAddr> {
     let range: Option<Ipv4Cidr> = service_cidr.parse().ok();
     range.and_then(Ipv4Cidr::dns_address).map(IpAddr::V4).into_iter().collect()
-}
-
-/// Where the roles of this machine reach its store.
-pub(crate) fn store_socket(data: &Path) -> String {
-    format!("unix://{}", data.join("store.sock").display())
 }
 
 /// What the controllers sign nodes' certificates with.

@@ -5,7 +5,6 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
@@ -13,24 +12,21 @@ use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kube::{Api, Client};
 
-use super::bootstrap_token;
-use super::preflight;
-use super::preflight::Plan;
-use super::sealed::CertificateKey;
-use super::settings::{Cluster, ControlPlane, Schedule, Settings};
-use super::{addons, discovery, encryption, kubeadm, lock, say, service};
+use super::addons;
+use super::preflight::{self, Plan};
 use crate::backup::cluster as cluster_backup;
-use crate::backup::cluster::{Location, Variables};
-use crate::cli;
 use crate::cli::machine as flags;
-use crate::migrate as takeover;
-use crate::run::{component, up};
+use crate::cluster::{bootstrap_token, discovery, kubeadm};
+use crate::machine::api::{ready, until, wait_for_api};
+use crate::machine::location::{Location, Variables};
+use crate::machine::sealed::CertificateKey;
+use crate::machine::settings::{Cluster, ControlPlane, Schedule, Settings};
+use crate::machine::{encryption, layout, lock, service};
+use crate::process::{component, say};
+use crate::{cli, migrate as takeover};
 
 const STORE_CLIENT_PORT: u16 = 2379;
 const STORE_PEER_PORT: u16 = 2380;
-/// How long the roles may take to come up.
-const READY_MAX: Duration = Duration::from_secs(180);
-const READY_POLL: Duration = Duration::from_millis(200);
 
 /// Makes this machine the first one of a new cluster.
 pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
@@ -44,7 +40,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
         return dry_run(&args);
     }
 
-    let data = up::folder(&machine.data.data_dir)?;
+    let data = layout::folder(&machine.data.data_dir)?;
     let settings = prepare(&args, &data).await?;
     say(format_args!("[init] starting the control plane on {}", settings.node_ip));
     let client = start_and_wait(&data, &settings, machine).await?;
@@ -60,7 +56,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     }
     let port = settings.control_plane.as_ref().map(|plane| plane.bind_port);
     let server = SocketAddr::new(settings.node_ip, port.unwrap_or(machine.apiserver_bind_port));
-    let ca = data.join(up::PKI_FOLDER).join("ca.crt");
+    let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
     let ca_pem =
         std::fs::read_to_string(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
     kubeadm::publish(&client, server, &ca_pem, &settings.cluster).await?;
@@ -69,7 +65,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let signed = async || discovery::is_signed(&client, &token).await;
     until("the token", &data, signed).await?;
     if args.upload_certs {
-        kubeadm::upload_certs(&client, &data.join(up::PKI_FOLDER), &key).await?;
+        kubeadm::upload_certs(&client, &data.join(layout::PKI_FOLDER), &key).await?;
     }
     link_kubeconfig(&data, &machine.admin_kubeconfig)?;
 
@@ -129,13 +125,13 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
                 (None, None) => cluster_backup::refuse_rest(data)?,
             }
             if args.secrets_encryption {
-                encryption::ensure(&data.join(up::PKI_FOLDER))?;
+                encryption::ensure(&data.join(layout::PKI_FOLDER))?;
             }
             settings.save(data)?;
         }
     }
     ensure!(
-        !args.secrets_encryption || encryption::find(&data.join(up::PKI_FOLDER)).is_some(),
+        !args.secrets_encryption || encryption::find(&data.join(layout::PKI_FOLDER)).is_some(),
         "this cluster was made without --secrets-encryption: kijabi secrets-encrypt enable"
     );
     cluster_backup::put_in_place(data)?;
@@ -145,7 +141,7 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
 /// `key` is that of the control plane's certificates, if they were uploaded.
 fn say_how_to_go_on(data: &Path, join: &str, key: Option<&CertificateKey>) {
     say(format_args!("\nThe control plane runs. To use it:"));
-    say(format_args!("  export KUBECONFIG={}", data.join(up::ADMIN_KUBECONFIG).display()));
+    say(format_args!("  export KUBECONFIG={}", data.join(layout::ADMIN_KUBECONFIG).display()));
     say(format_args!("\nTo add a worker, run there as root:"));
     say(format_args!("  {join}"));
     if let Some(key) = key {
@@ -219,7 +215,7 @@ fn first_machine(
         settings.cluster.control_plane_endpoint = Some(endpoint.clone());
     }
     if let Some(floating) = args.floating_address {
-        super::address::check_floating(floating, settings.node_ip)?;
+        crate::machine::address::check_floating(floating, settings.node_ip)?;
         settings.cluster.floating_address = Some(floating);
     }
     settings.control_plane = Some(plane);
@@ -277,7 +273,7 @@ pub(crate) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlP
         apiserver_args.collect::<Result<Vec<_>, _>>().context("--apiserver-arg")?;
     cli::SecurityFlags::of(&apiserver_args).context("--apiserver-arg")?;
     let store_args: Vec<_> = machine.etcd_arg.iter().map(dashed).collect();
-    super::store_args::config(&store_args).context("--etcd-arg")?;
+    crate::machine::store_args::config(&store_args).context("--etcd-arg")?;
     Ok(ControlPlane {
         store_args,
         bind_port: machine.apiserver_bind_port,
@@ -312,7 +308,7 @@ pub(crate) async fn start_and_wait(
     settings: &Settings,
     machine: &flags::Machine,
 ) -> anyhow::Result<Client> {
-    if crate::run::down::running(data).is_none() {
+    if crate::machine::pid::running(data).is_none() {
         service::start(data, machine.detached)?;
     }
     let client = wait_for_api(data).await?;
@@ -321,22 +317,6 @@ pub(crate) async fn start_and_wait(
     let state = wait_for_node(&nodes, data, settings).await?;
     say(format_args!("[init] node {} is {state}", settings.node_name));
     Ok(client)
-}
-
-/// Waits until this machine's API server is ready, and returns the administrator's client of it.
-pub(crate) async fn wait_for_api(data: &Path) -> anyhow::Result<Client> {
-    until("the API server", data, async || {
-        let client = super::token::client(data).await?;
-        is_ready(&client).await?;
-        Ok(client)
-    })
-    .await
-}
-
-/// An error if the API server is not ready.
-pub(crate) async fn is_ready(client: &Client) -> anyhow::Result<()> {
-    client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
-    Ok(())
 }
 
 /// Waits until this machine's node is ready, and returns its state in words. With a third-party CNI
@@ -354,40 +334,9 @@ pub(crate) async fn wait_for_node(
     .await
 }
 
-/// An error if the Node is not ready.
-pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
-    let ready = ready.context("the Node has no status yet")?;
-    ensure!(ready.status == "True", "{}", ready.message.as_deref().unwrap_or("not ready"));
-    Ok(())
-}
-
-/// Tries until it succeeds; an error names the last reason and the log.
-pub(crate) async fn until<T>(
-    what: &str,
-    data: &Path,
-    attempt: impl AsyncFn() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let deadline = clock::now() + READY_MAX;
-    loop {
-        match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(error) if clock::now() >= deadline => {
-                return Err(error.context(format!(
-                    "{what} was not ready within {} s; see {} or `journalctl -u kijabi`",
-                    READY_MAX.as_secs(),
-                    service::log(data).display()
-                )));
-            }
-            Err(_) => tokio::time::sleep(READY_POLL).await,
-        }
-    }
-}
-
 /// Puts the administrator's kubeconfig where people look for it, unless another cluster's is there.
 pub(crate) fn link_kubeconfig(data: &Path, link: &Path) -> anyhow::Result<()> {
-    let own = data.join(up::ADMIN_KUBECONFIG);
+    let own = data.join(layout::ADMIN_KUBECONFIG);
     if link == own || std::fs::read_link(link).is_ok_and(|target| target == own) {
         return Ok(());
     }

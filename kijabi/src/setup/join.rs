@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
@@ -20,30 +19,23 @@ use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
 
-use super::bootstrap_token;
-use super::csr;
-use super::csr::Purpose;
-use super::discovery;
-use super::discovery::Trust;
-use super::identity::NodeIdentity;
-use super::init;
-use super::init::start_and_wait;
-use super::preflight;
-use super::preflight::Plan;
-use super::settings::Settings;
-use super::{address, api_client, kubeadm, say, service, skew};
+use super::init::{self, start_and_wait};
+use super::preflight::{self, Plan};
 use crate::backup::cluster::record as backups;
 use crate::cli::machine as flags;
-use crate::member::client::Client as StoreClient;
-use crate::member::{Access, initial_cluster, is_alive};
-use crate::run::servers::Servers;
-use crate::run::up;
+use crate::cluster::access::{Access, initial_cluster, is_alive};
+use crate::cluster::discovery::{self, Trust};
+use crate::cluster::store::Client as StoreClient;
+use crate::cluster::{bootstrap_token, kubeadm, skew};
+use crate::machine::api::{CLUSTER_MAX, CLUSTER_POLL, api_client, until_done};
+use crate::machine::csr::{self, Purpose};
+use crate::machine::identity::NodeIdentity;
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
+use crate::machine::{address, layout, service};
+use crate::process::say;
 
 const DEFAULT_PORT: u16 = 6443;
-/// How long the cluster may take until it answers, and its store until it takes one more member: it
-/// takes one at a time.
-const CLUSTER_MAX: Duration = Duration::from_secs(60);
-const CLUSTER_POLL: Duration = Duration::from_millis(500);
 
 /// Makes this machine a part of the cluster at `args.server`.
 pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
@@ -53,7 +45,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
         ensure!(Settings::load(data)?.is_none(), "{} has joined a cluster already", data.display());
         return examine(&args, data).await?.settings.print_plan(data);
     }
-    let data = up::folder(&machine.data.data_dir)?;
+    let data = layout::folder(&machine.data.data_dir)?;
     let settings = match Settings::load(&data)? {
         Some(mut settings) => {
             ensure!(
@@ -76,7 +68,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
         start_and_wait(&data, &settings, machine).await?;
         init::link_kubeconfig(&data, &machine.admin_kubeconfig)?;
     } else {
-        if crate::run::down::running(&data).is_none() {
+        if crate::machine::pid::running(&data).is_none() {
             service::start(&data, machine.detached)?;
         }
         let server = ([127, 0, 0, 1], settings.local_api_port).into();
@@ -103,7 +95,7 @@ async fn follow_cluster(
     check_same_cluster(&verified, &NodeIdentity::new(data).ca_pem()?).await?;
     settings.api_servers = vec![server];
     settings.save(data)?;
-    crate::run::down::stop_running(data).await?;
+    crate::machine::pid::stop_running(data).await?;
     servers.forget_all_but(server)?;
     say(format_args!("[join] the cluster is at {server} now"));
     Ok(())
@@ -113,7 +105,7 @@ async fn follow_cluster(
 async fn stop_if_unregistered(args: &flags::Join, data: &Path, name: &str) -> anyhow::Result<()> {
     let nodes: Api<Node> = Api::all(NodeIdentity::new(data).client(resolve(&args.server).await?)?);
     if matches!(nodes.get_opt(name).await, Ok(None)) {
-        crate::run::down::stop_running(data).await?;
+        crate::machine::pid::stop_running(data).await?;
     }
     Ok(())
 }
@@ -131,7 +123,7 @@ async fn take_address(
     (settings.node_ip, settings.follow_node_ip) = (new, given.is_none());
     address::check(settings)?;
     settings.save(data)?;
-    crate::run::down::stop_running(data).await?;
+    crate::machine::pid::stop_running(data).await?;
     say(format_args!("[join] this node's address is {new} now"));
     Ok(())
 }
@@ -155,7 +147,7 @@ async fn replace_expired_certificate(
     let client = bootstrap_client(&server, &ca_pem, &args.token.parse()?)?;
     identity.put_client(&csr::sign(&client, node, Purpose::Client).await?, &ca_pem)?;
     say(format_args!("[join] the cluster has replaced this node's expired certificate"));
-    crate::run::down::stop_running(data).await?;
+    crate::machine::pid::stop_running(data).await?;
     Ok(())
 }
 
@@ -264,7 +256,7 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
 /// All that is done once, before the machine's own roles start.
 async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<Settings> {
     let Examined { mut settings, server, ca_pem, client } = examine(args, data).await?;
-    let _held = super::lock::hold(data)?;
+    let _held = crate::machine::lock::hold(data)?;
     let cluster = &settings.cluster;
     if cluster.control_plane_endpoint.is_some() || cluster.floating_address.is_some() {
         let signed = csr::sign(&client, &settings.node_name, Purpose::Client).await?;
@@ -297,7 +289,8 @@ async fn servers_behind(
     // A node may list them, but not get one.
     let named = ListParams::default().fields("metadata.name=kubernetes");
     let listed = slices.list(&named).await.context("cannot read the API servers' addresses")?;
-    let found: Vec<SocketAddr> = listed.iter().flat_map(crate::run::servers::addresses).collect();
+    let found: Vec<SocketAddr> =
+        listed.iter().flat_map(crate::machine::servers::addresses).collect();
     ensure!(!found.is_empty(), "the service default/kubernetes has no endpoints");
     Ok(found)
 }
@@ -345,13 +338,13 @@ async fn join_store(
     settings: &mut Settings,
 ) -> anyhow::Result<()> {
     let key = args.machine.certificate_key.as_deref().context("--certificate-key is missing")?;
-    let store = data.join(up::STORE_FOLDER);
+    let store = data.join(layout::STORE_FOLDER);
     ensure!(
         !store.join("member/identity").exists(),
         "{} has the data of an earlier store member: `kijabi reset` removes it",
         store.display()
     );
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     kubeadm::download_certs(client, &pki, &key.parse()?).await?;
     say(format_args!("[join] the control plane's certificates are here"));
     let plane = settings.control_plane.as_mut().context("the machine has no control plane")?;
@@ -405,19 +398,6 @@ async fn refuse_living(access: &Access, name: &str, own: &str) -> anyhow::Result
 async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
     let joined = until_done(async || try_become_member(access, name, own).await).await;
     joined.context("the store takes no new member")
-}
-
-/// Asks the store again: another machine may be joining, or a leader being elected.
-pub(crate) async fn until_done<T>(
-    attempt: impl AsyncFn() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let deadline = clock::now() + CLUSTER_MAX;
-    loop {
-        match attempt().await {
-            Err(_) if clock::now() < deadline => tokio::time::sleep(CLUSTER_POLL).await,
-            result => return result,
-        }
-    }
 }
 
 async fn try_become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {

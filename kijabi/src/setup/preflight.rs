@@ -10,7 +10,7 @@ use anyhow::bail;
 use kijabi_agent::containerd::{self, Paths, extra, registries};
 use kijabi_agent::packages::{self, Package};
 
-use super::say;
+use crate::process::say;
 
 /// The variables of the systemd service.
 const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";
@@ -36,7 +36,7 @@ pub(crate) struct Plan<'a> {
     /// Why this machine's version does not fit the cluster's, if it does not.
     pub(crate) misfit: Option<String>,
     /// The settings that the machine's network is checked against.
-    pub(crate) network: Option<&'a super::settings::Settings>,
+    pub(crate) network: Option<&'a crate::machine::settings::Settings>,
 }
 
 /// Makes all checks; an error names all that is wrong and not ignored.
@@ -141,7 +141,7 @@ fn check_runtime(data: &Path, add: &mut impl FnMut(bool, &str, String)) {
         );
         add(controller != "pids", "SystemVerification", text);
     }
-    let paths = Paths::new(&data.join(crate::run::up::AGENT_FOLDER));
+    let paths = Paths::new(&data.join(crate::machine::layout::AGENT_FOLDER));
     if let Some(file) = registries::file(&paths) {
         let texts = match registries::read(&file) {
             Ok(read) => {
@@ -171,7 +171,7 @@ fn check_system(add: &mut impl FnMut(bool, &str, String)) {
     let has_proxy = ["HTTPS_PROXY", "https_proxy"].iter().any(|it| std::env::var_os(it).is_some());
     let passed_on = std::fs::read_to_string(ENVIRONMENT_FILE).unwrap_or_default();
     if has_proxy
-        && super::service::has_systemd()
+        && crate::machine::service::has_systemd()
         && !passed_on.to_ascii_uppercase().contains("HTTPS_PROXY=")
     {
         let text = format!("HTTPS_PROXY applies to image pulls only if set in {ENVIRONMENT_FILE}");

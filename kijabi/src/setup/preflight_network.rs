@@ -6,8 +6,8 @@ use kijabi_agent::containerd::Paths;
 use kijabi_network::preflight::{self, Overlap};
 use kijabi_network::{Names, cidr};
 
-use super::settings::Settings;
-use crate::run::up::AGENT_FOLDER;
+use crate::machine::layout::AGENT_FOLDER;
+use crate::machine::settings::Settings;
 
 /// Reports each finding to `add`: whether it is an error, the name of its check, and its text.
 pub(super) fn check(settings: &Settings, data: &Path, add: &mut impl FnMut(bool, &str, String)) {

@@ -12,14 +12,16 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 
-use super::settings::Settings;
-use super::{confirm, description, join, layout, say, service};
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::member::Access;
-use crate::member::client::Client as StoreClient;
-use crate::run::servers::Servers;
-use crate::run::{component, down, fence, up};
+use crate::cluster::access::Access;
+use crate::cluster::description;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
+use crate::machine::{api, layout, pid, service};
+use crate::process::{component, confirm, say};
+use crate::run::{down, fence};
 
 /// How long one API server may take to delete the Node.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +67,7 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         }
     }
     service::remove_unit(&data)?;
-    down::stop_running(&data).await?;
+    pid::stop_running(&data).await?;
     // Only now: a running agent would register its Node again.
     if let Some(settings) = &settings {
         let deleted = delete_node(&data, settings).await;
@@ -129,7 +131,7 @@ async fn leave_store(data: &Path) -> anyhow::Result<Left> {
         }
         Ok(Left::Others)
     };
-    join::until_done(remove).await.context("the store keeps its member")
+    api::until_done(remove).await.context("the store keeps its member")
 }
 
 /// Deletes the Node through the API server of another machine, if there is one.
@@ -141,7 +143,7 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
         ));
         return Ok(());
     }
-    let kubeconfig = std::fs::read_to_string(data.join(up::ADMIN_KUBECONFIG))?;
+    let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
@@ -167,8 +169,8 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 
 /// Removes the link that `init` made, and nobody else's file.
 fn unlink_kubeconfig(data: &Path) {
-    let link = Path::new("/etc/kubernetes").join(up::ADMIN_KUBECONFIG);
-    if std::fs::read_link(&link).is_ok_and(|target| target == data.join(up::ADMIN_KUBECONFIG)) {
+    let link = Path::new("/etc/kubernetes").join(layout::ADMIN_KUBECONFIG);
+    if std::fs::read_link(&link).is_ok_and(|target| target == data.join(layout::ADMIN_KUBECONFIG)) {
         // It names a file that is about to go; a link that stays does no harm.
         let _ = std::fs::remove_file(&link);
     }

@@ -12,11 +12,13 @@ use kijabi_credentials::token::SECRET_TYPE;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
-use super::bootstrap_token;
-use super::settings::Settings;
-use super::{discovery, init, kubeadm, say};
+use super::init;
 use crate::cli::machine as flags;
-use crate::run::{component, up};
+use crate::cluster::{bootstrap_token, discovery, kubeadm};
+use crate::machine::api::{self, client};
+use crate::machine::layout;
+use crate::machine::settings::Settings;
+use crate::process::say;
 
 /// Runs one of the subcommands.
 pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
@@ -45,7 +47,7 @@ pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
                 return Ok(());
             }
             // Scripts run the command at once, and it fails until the token has signed cluster-info.
-            init::until("the token", &data, async || discovery::is_signed(&client, &token).await)
+            api::until("the token", &data, async || discovery::is_signed(&client, &token).await)
                 .await?;
             let join = join_command(&data, &token)?;
             match certificate_key {
@@ -71,30 +73,10 @@ pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The administrator's client of the cluster that this machine belongs to.
-pub(crate) async fn client(data: &Path) -> anyhow::Result<Client> {
-    // The kubeconfig may name a load balancer that does not work yet, or any more.
-    match Settings::load(data)?.and_then(|settings| settings.control_plane) {
-        Some(plane) => client_via(data, ([127, 0, 0, 1], plane.bind_port).into()).await,
-        None => {
-            let client = component::client_of_file(&data.join(up::ADMIN_KUBECONFIG), None).await;
-            client.context("run this on a control plane machine")
-        }
-    }
-}
-
-/// The administrator's client of one API server.
-pub(crate) async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Result<Client> {
-    let path = data.join(up::ADMIN_KUBECONFIG);
-    let text = std::fs::read_to_string(&path)
-        .with_context(|| format!("cannot read {}", path.display()))?;
-    component::client_via(&text, Some(server)).await
-}
-
 fn join_command(data: &Path, token: &BootstrapToken) -> anyhow::Result<String> {
     let settings = Settings::load(data)?.context("this machine belongs to no cluster")?;
     let plane = settings.control_plane.context("this is not a control plane machine")?;
-    let ca = data.join(up::PKI_FOLDER).join("ca.crt");
+    let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
     let ca_pem =
         std::fs::read_to_string(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
     init::join_command(SocketAddr::new(settings.node_ip, plane.bind_port), token, &ca_pem)

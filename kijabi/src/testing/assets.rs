@@ -6,15 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use crate::cli::kube::PROGRAMS;
+use crate::cli::testing::Envtest;
 
 /// Marks a directory whose links are ours to replace.
 const MARKER: &str = ".kijabi-envtest";
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Envtest {
-    /// The directory; kijabi/envtest in the user's cache directory if not given.
-    directory: Option<PathBuf>,
-}
 
 /// Writes the links and prints the directory.
 pub(crate) fn write(args: &Envtest) -> anyhow::Result<()> {

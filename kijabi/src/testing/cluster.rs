@@ -2,7 +2,6 @@
 //! the parent process or a command lives.
 
 use std::cell::Cell;
-use std::ffi::OsString;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::os::unix::process::ExitStatusExt as _;
@@ -16,41 +15,16 @@ use kijabi_server::Member;
 use rustix::process::{Pid, Signal, getppid, kill_process};
 use serde_json::Value;
 
+use super::POLL;
 use super::saved::{self, Saved};
-use super::{Controllers, NODES, POLL};
-use crate::run::{component, logging};
+use crate::cli::testing::{Controllers, TestCluster};
+use crate::process::{component, logging};
 
 const PARENT_POLL: Duration = Duration::from_millis(100);
 /// Small, because on tmpfs each cluster holds a whole file in memory.
 const WAL_FILE_BYTES: u64 = 1 << 20;
 /// How long a command has between SIGTERM and SIGKILL.
 const COMMAND_STOP_MAX: Duration = Duration::from_secs(10);
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct TestCluster {
-    /// What runs beside the API server.
-    #[arg(long, env = "KIJABI_TEST_CONTROLLERS", default_value = "all")]
-    controllers: Controllers,
-    /// Simulated nodes, with `--controllers all`.
-    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u32).range(1..=4_096))]
-    nodes: u32,
-    /// Keep the store in /dev/shm instead of the temporary directory, so that no write waits for a disk.
-    #[arg(long)]
-    in_memory: bool,
-    /// Keep the history of objects, for `kijabi history`, `at` and `undo`.
-    #[arg(long)]
-    history: bool,
-    /// Start with the objects of a cluster that was saved to this file.
-    #[arg(long, value_name = "FILE")]
-    from: Option<PathBuf>,
-    /// Save the cluster to this file at its end, unless the command fails.
-    #[arg(long, value_name = "FILE")]
-    save: Option<PathBuf>,
-    /// Run this with KUBECONFIG set and end with its exit status. Without a command, the kubeconfig is
-    /// printed as one line of JSON and the cluster runs until its parent process ends.
-    #[arg(last = true)]
-    command: Vec<OsString>,
-}
 
 /// Runs the cluster, removes it, and ends the process with the command's status.
 pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {

@@ -18,24 +18,12 @@ use kijabi_pki::Pki;
 use kube::api::{Api, PostParams};
 use serde_json::Value;
 
+use crate::cli::testing::Controllers;
+use crate::process::component;
 use crate::run::clients::{CONTROLLERS, Roles, SCHEDULER};
-use crate::run::component;
 
-/// Simulated nodes, unless a flag says otherwise.
-pub(crate) const NODES: u32 = 1;
 const POLL: Duration = Duration::from_millis(1);
 const START_MAX: Duration = Duration::from_secs(60);
-
-/// What runs beside the API server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Controllers {
-    /// Nothing: objects change only when a client changes them.
-    None,
-    /// The garbage collector and the deletion of namespaces.
-    Gc,
-    /// All controllers, the scheduler, and simulated nodes on which pods become Ready.
-    All,
-}
 
 /// Runs the controllers as the user of `kubeconfig` until `shutdown`, or until one fails. `ready` is
 /// triggered once pods can be created and every node is Ready; the controllers may still be filling

@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-use crate::setup::settings::Cluster;
+use crate::machine::settings::Cluster;
 
 /// The form of the file. One without a history has version 1, which earlier builds read.
 const VERSION: u32 = 2;

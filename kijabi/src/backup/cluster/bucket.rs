@@ -1,6 +1,5 @@
 //! Buckets of S3-compatible stores, with the settings that AWS' own tools take.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -15,9 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::transport::{Hashes, Https};
-
-/// Names of `AWS_…` variables and their values.
-pub(crate) type Variables = BTreeMap<String, String>;
+use crate::machine::location::Variables;
 
 /// File of authorities that sign the store's certificate, besides those of the system.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use kijabi_common::tasks;
 
 use super::archive::history_beside;
-use crate::run::up::HISTORY_FOLDER;
+use crate::machine::layout::HISTORY_FOLDER;
 
 /// The dump beside a snapshot, which is removed when this is dropped.
 #[derive(Debug)]

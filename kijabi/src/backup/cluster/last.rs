@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Keeper, Location};
-use crate::setup::settings::Settings;
+use super::Keeper;
+use crate::machine::location::Location;
+use crate::machine::settings::Settings;
 
 const FILE: &str = "backup.last";
 /// How long the listing of a bucket may take.

@@ -8,7 +8,7 @@ mod archive;
 mod bucket;
 mod history;
 mod last;
-mod location;
+mod listing;
 pub(crate) mod record;
 mod schedule;
 mod staging;
@@ -27,19 +27,20 @@ use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, 
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
+use self::archive::Contents;
+use self::bucket::Bucket;
 use crate::cli::machine as flags;
-use crate::member::Access;
-use crate::member::client::Client as StoreClient;
-use crate::run::{key_sync, up};
-use crate::setup::settings::Settings;
-use crate::setup::{encryption, lock, say, sealed};
-use archive::Contents;
+use crate::cluster::access::Access;
+use crate::cluster::key_sync;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::location::{Location, SCHEME, Variables};
+use crate::machine::settings::Settings;
+use crate::machine::{encryption, layout, lock, sealed};
+use crate::process::say;
+
 pub(crate) use archive::{Description, describe, is_backup, verify};
-use bucket::Bucket;
-pub(crate) use bucket::{Variables, variables};
+pub(crate) use bucket::variables;
 pub(crate) use last::LastBackup;
-pub(crate) use location::Location;
-use location::SCHEME;
 pub(crate) use schedule::{Keeper, every};
 pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 
@@ -88,8 +89,8 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     let names = plane.cert_extra_sans.clone();
     let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
     let (pki, file) = match to {
-        Location::File(file) => (data.join(up::PKI_FOLDER), file.clone()),
-        Location::Object { .. } => (data.join(up::PKI_FOLDER), data.join(UPLOAD)),
+        Location::File(file) => (data.join(layout::PKI_FOLDER), file.clone()),
+        Location::Object { .. } => (data.join(layout::PKI_FOLDER), data.join(UPLOAD)),
     };
     let packed = file.clone();
     let written = tasks::blocking(move || {
@@ -110,7 +111,7 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
 /// Saves the store of the machine with this data folder to a file in there.
 async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     let access = Access {
-        endpoints: vec![up::store_socket(data)],
+        endpoints: vec![layout::store_socket(data)],
         cacert: None,
         cert: None,
         key: None,
@@ -123,7 +124,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     members.await.context("this machine's store is not up to date; see `kijabi status`")?;
     let snapshot = data.join(SNAPSHOT);
     let endpoint = Endpoint {
-        url: up::store_socket(data),
+        url: layout::store_socket(data),
         cacert: None,
         cert: None,
         key: None,
@@ -181,7 +182,7 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
 /// Makes the keys and the store of the backup `from` those of the machine with this data folder.
 /// [`put_in_place`] finishes it, once the settings are kept.
 pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     staged(data, |staging| sealed::write_files(&pki, &restore_in(staging, from, data, settings)?))
 }
 
@@ -191,7 +192,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     // The CA may have been rotated since.
     let is_own = |file: &str| {
         let key = contents.files.get(&format!("pki/{file}"));
-        let found = std::fs::read(data.join(up::PKI_FOLDER).join(file)).unwrap_or_default();
+        let found = std::fs::read(data.join(layout::PKI_FOLDER).join(file)).unwrap_or_default();
         key.is_some_and(|key| *key == found || (found.is_empty() && file == "ca.key"))
     };
     anyhow::ensure!(
@@ -204,7 +205,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
 /// Builds a store from a backup of this machine's cluster, and restores the keys that are lost.
 /// [`replace_store`] finishes it.
 pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     staging::beside(data, |staging| {
         let mut files = restore_in(staging, from, data, settings)?;
         for (name, text) in &mut files {
@@ -274,7 +275,7 @@ pub(crate) fn make_store(
         initial_cluster: format!("{}={peer_url}", settings.node_name),
         initial_cluster_token: "etcd-cluster".into(),
         initial_advertise_peer_urls: peer_url,
-        data_dir: staging.join(up::STORE_FOLDER),
+        data_dir: staging.join(layout::STORE_FOLDER),
         wal_dir: None,
         bump_revision: if raise { super::bump_by_clock(source.path())? } else { 0 },
         mark_compacted: raise,

@@ -11,11 +11,12 @@ use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
 use super::schedule::OFFICE;
-use super::{Location, Variables, every, variables};
-use crate::member::Access;
-use crate::member::client::Client as StoreClient;
-use crate::setup::say;
-use crate::setup::settings::Schedule;
+use super::{every, variables};
+use crate::cluster::access::Access;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::location::{Location, Variables};
+use crate::machine::settings::Schedule;
+use crate::process::say;
 
 const KEY: &str = "/kijabi/backup";
 /// Any machine with a schedule has taken the Lease by then.

@@ -20,9 +20,10 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use prometheus::{IntCounter, IntGauge};
 
-use super::{Location, record};
-use crate::setup::bootstrap_token;
-use crate::setup::settings::Schedule;
+use super::record;
+use crate::cluster::bootstrap_token;
+use crate::machine::location::Location;
+use crate::machine::settings::Schedule;
 
 /// The Lease of the machine that makes backups.
 pub(super) const OFFICE: &str = "kijabi-backup";

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use crate::run::up;
+use crate::machine::layout;
 
 const MEMBER: &str = "member";
 /// The store that the last recovery has replaced.
 const REPLACED: &str = "member.replaced";
 
 fn staging(data: &Path) -> PathBuf {
-    data.join(up::STORE_FOLDER).join("restore.new")
+    data.join(layout::STORE_FOLDER).join("restore.new")
 }
 
 /// Runs `make` with an empty directory for the store of a machine that has none.
@@ -22,7 +22,7 @@ pub(crate) fn staged(
     data: &Path,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let store = data.join(up::STORE_FOLDER);
+    let store = data.join(layout::STORE_FOLDER);
     ensure!(
         !store.join(MEMBER).exists(),
         "{} has the data of another cluster: `kijabi reset` removes it",
@@ -45,7 +45,7 @@ pub(super) fn beside(
     if made.is_err() {
         // The next run removes it, too.
         let _ = std::fs::remove_dir_all(&staging);
-        let _ = std::fs::remove_dir(data.join(up::STORE_FOLDER));
+        let _ = std::fs::remove_dir(data.join(layout::STORE_FOLDER));
     }
     made
 }
@@ -61,8 +61,8 @@ pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
 
 /// Moves a restored store to its place, if there is one and the place is free.
 pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
-    let (staging, store) = (staging(data), data.join(up::STORE_FOLDER));
-    let (made, place) = (staging.join(up::STORE_FOLDER).join(MEMBER), store.join(MEMBER));
+    let (staging, store) = (staging(data), data.join(layout::STORE_FOLDER));
+    let (made, place) = (staging.join(layout::STORE_FOLDER).join(MEMBER), store.join(MEMBER));
     if made.exists() && !place.exists() {
         let moved = std::fs::rename(&made, &place);
         let moved = moved.and_then(|()| std::fs::File::open(&store)?.sync_all());
@@ -74,7 +74,7 @@ pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
 
 /// Sets the stopped store aside and moves the restored one to its place.
 pub(crate) fn replace_store(data: &Path) -> anyhow::Result<()> {
-    let store = data.join(up::STORE_FOLDER);
+    let store = data.join(layout::STORE_FOLDER);
     let (place, aside) = (store.join(MEMBER), store.join(REPLACED));
     if place.exists() {
         let _ = std::fs::remove_dir_all(&aside);

@@ -1,0 +1,50 @@
+//! Flags of `kijabi envtest` and `kijabi test-cluster`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Simulated nodes, unless a flag says otherwise.
+pub(crate) const NODES: u32 = 1;
+
+/// What runs beside the API server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Controllers {
+    /// Nothing: objects change only when a client changes them.
+    None,
+    /// The garbage collector and the deletion of namespaces.
+    Gc,
+    /// All controllers, the scheduler, and simulated nodes on which pods become Ready.
+    All,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct TestCluster {
+    /// What runs beside the API server.
+    #[arg(long, env = "KIJABI_TEST_CONTROLLERS", default_value = "all")]
+    pub(crate) controllers: Controllers,
+    /// Simulated nodes, with `--controllers all`.
+    #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u32).range(1..=4_096))]
+    pub(crate) nodes: u32,
+    /// Keep the store in /dev/shm instead of the temporary directory, so that no write waits for a disk.
+    #[arg(long)]
+    pub(crate) in_memory: bool,
+    /// Keep the history of objects, for `kijabi history`, `at` and `undo`.
+    #[arg(long)]
+    pub(crate) history: bool,
+    /// Start with the objects of a cluster that was saved to this file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from: Option<PathBuf>,
+    /// Save the cluster to this file at its end, unless the command fails.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) save: Option<PathBuf>,
+    /// Run this with KUBECONFIG set and end with its exit status. Without a command, the kubeconfig is
+    /// printed as one line of JSON and the cluster runs until its parent process ends.
+    #[arg(last = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Envtest {
+    /// The directory; kijabi/envtest in the user's cache directory if not given.
+    pub(crate) directory: Option<PathBuf>,
+}

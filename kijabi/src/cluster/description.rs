@@ -1,0 +1,120 @@
+//! Keeps what the cluster says of its CA and its address in line with the control plane.
+//!
+//! Machines that join read `kube-public/cluster-info`. Workers follow `kube-system/kijabi-ca`, which
+//! exists from the first rotation on.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kijabi_credentials::token::SECRET_NAMESPACE;
+use kijabi_credentials::{TokenSecret, signature};
+use kube::api::{ObjectMeta, PostParams};
+use kube::{Api, Client};
+use ring::digest;
+use serde_json::Value;
+
+pub(crate) const CA_MAP: &str = "kijabi-ca";
+pub(crate) const CA_KEY: &str = "ca.crt";
+/// The annotation in which a worker reports the [`fingerprint`] of the bundle that it runs with.
+pub(crate) const CA_ANNOTATION: &str = "kijabi.io/ca";
+
+pub(crate) fn fingerprint(ca_pem: &str) -> String {
+    STANDARD.encode(digest::digest(&digest::SHA256, ca_pem.as_bytes()))
+}
+
+/// Tells the workers and those who join of this bundle.
+pub(crate) async fn publish_ca(client: &Client, ca_pem: &str) -> anyhow::Result<()> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
+    if maps.get_opt(CA_MAP).await?.is_none() {
+        let map = ConfigMap {
+            metadata: ObjectMeta { name: Some(CA_MAP.into()), ..ObjectMeta::default() },
+            data: Some(BTreeMap::from([(CA_KEY.to_owned(), ca_pem.to_owned())])),
+            ..ConfigMap::default()
+        };
+        maps.create(&PostParams::default(), &map).await.context("cannot publish the CA")?;
+    }
+    update_ca(client, ca_pem).await
+}
+
+/// The same where a bundle is published already, such as one from a restored backup.
+pub(crate) async fn update_ca(client: &Client, ca_pem: &str) -> anyhow::Result<()> {
+    edit(client, ("kube-system", CA_MAP, CA_KEY), |_| Some(ca_pem.to_owned())).await?;
+    let wanted = STANDARD.encode(ca_pem);
+    let change = |text: &str| {
+        let config: Value = serde_saphyr::from_str(text).ok()?;
+        let found = config["clusters"][0]["cluster"]["certificate-authority-data"].as_str()?;
+        Some(text.replace(Some(found).filter(|found| !found.is_empty())?, &wanted))
+    };
+    edit(client, ("kube-public", "cluster-info", "kubeconfig"), change).await
+}
+
+/// Replaces an API server's former addresses by its new one.
+pub(crate) async fn update_address(
+    client: &Client,
+    former: &[SocketAddr],
+    new: SocketAddr,
+) -> anyhow::Result<()> {
+    let change = |text: &str| {
+        // An address may be the end of another one.
+        let forms = former.iter().flat_map(|old| ["//", " ", "\""].map(|before| (before, old)));
+        Some(forms.fold(text.to_owned(), |text, (before, old)| {
+            text.replace(&format!("{before}{old}"), &format!("{before}{new}"))
+        }))
+    };
+    edit(client, ("kube-public", "cluster-info", "kubeconfig"), change).await?;
+    edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
+}
+
+/// Names the API server `stays` in place of those on the machines with these store peer URLs, which
+/// have left. No worker gets a serving certificate for an address that is named as an API server's.
+pub(crate) async fn forget_machines(client: &Client, peer_urls: &[String], stays: SocketAddr) {
+    let peers = peer_urls.iter().filter_map(|url| url.strip_prefix("https://")?.parse().ok());
+    let former: Vec<_> =
+        peers.map(|peer: SocketAddr| SocketAddr::new(peer.ip(), stays.port())).collect();
+    if let Err(error) = update_address(client, &former, stays).await {
+        crate::process::say(format_args!(
+            "cluster-info may still name a machine that has left: {error:#}"
+        ));
+    }
+}
+
+/// Renews the signatures in `data`, if it has any. The controller would, too, but its machine may be
+/// the one that has just left, and until another takes over nobody could join.
+async fn sign(
+    client: &Client,
+    data: &mut BTreeMap<String, String>,
+    content: &str,
+) -> anyhow::Result<()> {
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), SECRET_NAMESPACE);
+    for (key, signed) in data {
+        let Some(id) = key.strip_prefix("jws-kubeconfig-") else { continue };
+        let secret = secrets.get_opt(&format!("bootstrap-token-{id}")).await;
+        let fields = secret.context("cannot read a bootstrap token")?.and_then(|it| it.data);
+        let field = |name: &str| String::from_utf8(fields.as_ref()?.get(name)?.0.clone()).ok();
+        if let Some(token) = TokenSecret::read(field).token {
+            *signed = signature::detached(content, &token);
+        }
+    }
+    Ok(())
+}
+
+/// Changes one value of a ConfigMap, if it is there.
+async fn edit(
+    client: &Client,
+    (namespace, name, key): (&str, &str, &str),
+    change: impl Fn(&str) -> Option<String>,
+) -> anyhow::Result<()> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+    let found = maps.get_opt(name).await.with_context(|| format!("cannot read {name}"))?;
+    let Some(mut map) = found else { return Ok(()) };
+    let Some(text) = map.data.as_mut().and_then(|data| data.get_mut(key)) else { return Ok(()) };
+    let Some(new) = change(text).filter(|new| new != text) else { return Ok(()) };
+    text.clone_from(&new);
+    sign(client, map.data.get_or_insert_default(), &new).await?;
+    let written = maps.replace(name, &PostParams::default(), &map).await;
+    written.map(drop).with_context(|| format!("cannot write {name}"))
+}

@@ -1,0 +1,138 @@
+//! Whether the cluster at an address is the one that is meant.
+//!
+//! Owns: reading the ConfigMap `cluster-info` without credentials, and judging it: by the token,
+//! which signs it, and by the hash of the authority's public key, if one is given. Until then
+//! nothing that came over the network is believed.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kijabi_credentials::{BootstrapToken, signature};
+use kube::config::{AuthInfo, Kubeconfig};
+use kube::{Api, Client};
+use ring::digest;
+
+use crate::machine::api::api_client;
+use crate::machine::pem;
+
+/// How the authority's certificate is known to be the right one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trust {
+    /// Hashes of public keys as `sha256:<hex>`; one of them must fit.
+    pub(crate) ca_cert_hashes: Vec<String>,
+    /// Whether the token's signature alone is enough.
+    pub(crate) skip_ca_verification: bool,
+}
+
+/// Finds out the authority of the cluster at `server`, which must know `token`.
+pub(crate) async fn discover(
+    server: &str,
+    token: &BootstrapToken,
+    trust: &Trust,
+) -> anyhow::Result<String> {
+    ensure!(
+        trust.skip_ca_verification || !trust.ca_cert_hashes.is_empty(),
+        "give --discovery-token-ca-cert-hash, which `kijabi token create --print-join-command` \
+         prints, or --discovery-token-unsafe-skip-ca-verification"
+    );
+    let client = api_client(server, None, AuthInfo::default())?;
+    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-public");
+    let info = maps
+        .get("cluster-info")
+        .await
+        .with_context(|| format!("cannot read cluster-info from {server}"))?;
+    let ca_pem = verified(&info.data.unwrap_or_default(), token)?;
+    if !trust.ca_cert_hashes.is_empty() {
+        check_hashes(&ca_pem, &trust.ca_cert_hashes)?;
+    }
+    // Once more, with TLS verified: the one who answered has the authority's word.
+    let client = api_client(server, Some(&ca_pem), AuthInfo::default())?;
+    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-public");
+    maps.get("cluster-info")
+        .await
+        .with_context(|| format!("{server} is not a server of the cluster it describes"))?;
+    Ok(ca_pem)
+}
+
+/// An error unless `server` has a certificate that leads to one of these CAs.
+pub(crate) async fn verify_server(server: &str, ca_pem: &str) -> anyhow::Result<()> {
+    match api_client(server, Some(ca_pem), AuthInfo::default())?.apiserver_version().await {
+        Ok(_) | Err(kube::Error::Api(_)) => Ok(()),
+        Err(error) => Err(error).context("the API server cannot be verified with that CA"),
+    }
+}
+
+/// An error until machines can join with the token.
+pub(crate) async fn is_signed(client: &Client, token: &BootstrapToken) -> anyhow::Result<()> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-public");
+    verified(&maps.get("cluster-info").await?.data.unwrap_or_default(), token).map(|_| ())
+}
+
+/// The authority in the description, which the token must have signed.
+fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::Result<String> {
+    let kubeconfig = data.get("kubeconfig").context("cluster-info is empty")?;
+    let signature = data.get(&format!("jws-kubeconfig-{}", token.id())).with_context(|| {
+        format!(
+            "the cluster does not know the token {}: it has expired, or is another cluster's",
+            token.id()
+        )
+    })?;
+    ensure!(
+        *signature == signature::detached(kubeconfig, token),
+        "the token {} has not signed cluster-info: its secret part is wrong",
+        token.id()
+    );
+    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).context("in cluster-info")?;
+    let cluster = kubeconfig.clusters.into_iter().find_map(|named| named.cluster);
+    let ca = cluster.and_then(|cluster| cluster.certificate_authority_data);
+    let ca = ca.context("cluster-info names no CA")?;
+    let ca = STANDARD.decode(ca).context("in its CA")?;
+    String::from_utf8(ca).context("in its CA")
+}
+
+/// The hash of a certificate's public key (RFC 7469), as `sha256:<hex>`.
+pub(crate) fn ca_cert_hash(ca_pem: &str) -> anyhow::Result<String> {
+    let der = pem::certificates(ca_pem)?.swap_remove(0);
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("in the CA")?;
+    let hash = digest::digest(&digest::SHA256, certificate.public_key().raw);
+    Ok(hash.as_ref().iter().fold("sha256:".to_owned(), |mut text, byte| {
+        write!(text, "{byte:02x}").expect("a String takes all");
+        text
+    }))
+}
+
+fn check_hashes(ca_pem: &str, wanted: &[String]) -> anyhow::Result<()> {
+    if let Some(odd) = wanted.iter().find(|hash| !hash.starts_with("sha256:")) {
+        bail!("{odd:?} is not a hash of the form sha256:<hex>");
+    }
+    let found = ca_cert_hash(ca_pem)?;
+    ensure!(
+        wanted.iter().any(|hash| hash.eq_ignore_ascii_case(&found)),
+        "the cluster's CA has the hash {found}, not the one that was named: this is another cluster, or the connection is intercepted"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> BootstrapToken {
+        "abcdef.0123456789abcdef".parse().unwrap()
+    }
+
+    #[test]
+    fn a_description_without_the_tokens_signature_is_another_clusters() {
+        let mut data = BTreeMap::from([("kubeconfig".to_owned(), "clusters: []".to_owned())]);
+        let refused = |data: &_| verified(data, &token()).unwrap_err().to_string();
+        assert!(refused(&data).contains("does not know the token abcdef"));
+        data.insert("jws-kubeconfig-abcdef".into(), signature::detached("else", &token()));
+        assert!(refused(&data).contains("secret part is wrong"));
+        data.insert("jws-kubeconfig-abcdef".into(), signature::detached("clusters: []", &token()));
+        assert!(refused(&data).contains("names no CA"));
+    }
+}

@@ -1,0 +1,13 @@
+//! What machines ask and tell each other, through the store and the API.
+
+pub(crate) mod access;
+pub(crate) mod bootstrap_token;
+pub(crate) mod description;
+pub(crate) mod discovery;
+pub(crate) mod key_sync;
+pub(crate) mod kubeadm;
+pub(crate) mod peer_port;
+pub(crate) mod rotation;
+pub(crate) mod skew;
+pub(crate) mod store;
+pub(crate) mod survey;

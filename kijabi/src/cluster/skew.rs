@@ -1,0 +1,109 @@
+//! Which versions may work together in one cluster, as Kubernetes' version skew policy has it.
+//!
+//! Owns: the policy, and looking whether this machine keeps it while it runs. What counts is the
+//! version of Kubernetes whose API is spoken, not this program's own.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kube::config::AuthInfo;
+
+/// How many minor versions a node may be behind the API servers.
+const NODE_BEHIND_MAX: u32 = 3;
+/// How many minor versions API servers of one cluster may be apart.
+const SERVERS_APART_MAX: u32 = 1;
+/// Between two looks at servers that did not answer.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// Whether a machine of version `own` may be part of a cluster with an API server of version
+/// `server`; an error says why not and what to do.
+pub(crate) fn check(own: &str, server: &str, carries_control_plane: bool) -> Result<(), String> {
+    // What is no version of Kubernetes cannot be judged.
+    let (Some((major, minor)), Some((other_major, other))) = (parse(own), parse(server)) else {
+        return Ok(());
+    };
+    if major != other_major {
+        return Err(format!("{own} and the cluster's {server} do not work together"));
+    }
+    if carries_control_plane {
+        return if minor.abs_diff(other) <= SERVERS_APART_MAX {
+            Ok(())
+        } else {
+            Err(format!(
+                "this machine's API server is {own}, another one of the cluster is {server}: they \
+                 may be {SERVERS_APART_MAX} minor version apart"
+            ))
+        };
+    }
+    if minor > other {
+        return Err(format!(
+            "this node is {own}, the cluster's API server {server}: a node must not be newer; \
+             upgrade the control plane first"
+        ));
+    }
+    if other - minor > NODE_BEHIND_MAX {
+        return Err(format!(
+            "this node is {own}, the cluster's API server {server}: a node may be \
+             {NODE_BEHIND_MAX} minor versions behind; upgrade this machine"
+        ));
+    }
+    Ok(())
+}
+
+/// The major and the minor version.
+fn parse(version: &str) -> Option<(u32, u32)> {
+    let mut parts = version.trim_start_matches('v').split('.');
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
+}
+
+/// Looks at each API server once and warns of those that this machine does not fit.
+pub(crate) async fn look(servers: Vec<SocketAddr>, ca_pem: String, carries_control_plane: bool) {
+    let own = kijabi_agent::KUBELET_VERSION;
+    let mut left = servers;
+    while !left.is_empty() {
+        let mut silent = Vec::new();
+        for server in left {
+            let Ok(client) =
+                crate::machine::api::api_client(server, Some(&ca_pem), AuthInfo::default())
+            else {
+                continue;
+            };
+            match client.apiserver_version().await {
+                Ok(version) => {
+                    if let Err(why) = check(own, &version.git_version, carries_control_plane) {
+                        tracing::warn!(%server, "{why}");
+                    }
+                }
+                Err(_) => silent.push(server),
+            }
+        }
+        left = silent;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_not_newer_than_servers_and_servers_are_close_together() {
+        for (own, server, node, plane) in [
+            ("v1.36.2", "v1.36.2", true, true),
+            ("v1.36.9", "v1.36.0", true, true),
+            ("v1.35.0", "v1.36.2", true, true),
+            ("v1.37.0", "v1.36.2", false, true),
+            ("v1.33.4", "v1.36.2", true, false),
+            ("v1.32.9", "v1.36.2", false, false),
+            ("v2.36.2", "v1.36.2", false, false),
+            ("v1.36.2", "v1.36.2+k3s1", true, true),
+            ("v1.36.2", "v1.37.0-rc.1", true, true),
+            ("v1.36.2", "somewhat new", true, true),
+        ] {
+            assert_eq!(check(own, server, false).is_ok(), node, "node {own} at {server}");
+            assert_eq!(check(own, server, true).is_ok(), plane, "server {own} beside {server}");
+        }
+        let error = check("v1.37.0", "v1.36.2", false).unwrap_err();
+        assert!(error.contains("upgrade the control plane first"), "{error}");
+    }
+}

@@ -1,0 +1,170 @@
+//! The store's Cluster service, as a client.
+//!
+//! Owns: endpoints, TLS and the token. Must not know: what is asked for. A newcomer's trap: a
+//! request goes to the next endpoint only if the one before was never reached; one whose answer was
+//! lost may have been carried out.
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
+use kijabi_proto::etcdserverpb::kv_client::KvClient;
+use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
+use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use kijabi_proto::mvccpb::KeyValue;
+use kijabi_store_client::{Connection, Dialer, TlsFiles};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::access::Access;
+
+/// A connection to one member.
+pub(crate) struct Client {
+    channel: Channel,
+    connection: Connection,
+}
+
+// === impl Client ===
+
+impl Client {
+    /// Connects to the first endpoint that answers.
+    pub(crate) async fn connect(access: &Access) -> anyhow::Result<Self> {
+        let identity_files = access.cert.clone().zip(access.key.clone());
+        let tls = TlsFiles { ca_file: access.cacert.clone(), identity_files };
+        let mut failures = Vec::new();
+        for endpoint in &access.endpoints {
+            let connected = match Dialer::new(&tls.url(endpoint), &tls, access.timeout(), "kijabi")
+            {
+                Ok(dialer) => dialer.connect().await,
+                Err(error) => Err(error),
+            };
+            match connected {
+                Ok(channel) => return Self::log_in(channel, access).await,
+                Err(error) => failures.push(format!("{endpoint}: {error}")),
+            }
+        }
+        bail!("no endpoint can be reached ({})", failures.join("; "))
+    }
+
+    async fn log_in(channel: Channel, access: &Access) -> anyhow::Result<Self> {
+        let mut connection = Connection::new(channel.clone(), Some(access.timeout()));
+        if let Some(user) = &access.user {
+            let (name, password) = user.split_once(':').context("--user is not name:password")?;
+            connection.log_in(name, password).await?;
+        }
+        Ok(Self { channel, connection })
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        self.connection.request(message)
+    }
+
+    fn cluster(&self) -> ClusterClient<Channel> {
+        ClusterClient::new(self.channel.clone())
+    }
+
+    pub(crate) async fn list(&self) -> anyhow::Result<Vec<pb::Member>> {
+        self.members(true).await
+    }
+
+    /// The members; unless `linearizable`, as this one knows them, which needs no quorum.
+    pub(crate) async fn members(&self, linearizable: bool) -> anyhow::Result<Vec<pb::Member>> {
+        let request = self.request(pb::MemberListRequest { linearizable });
+        Ok(done(self.cluster().member_list(request).await)?.members)
+    }
+
+    pub(crate) async fn add(
+        &self,
+        peer_ur_ls: Vec<String>,
+        is_learner: bool,
+    ) -> anyhow::Result<pb::MemberAddResponse> {
+        let request = self.request(pb::MemberAddRequest { peer_ur_ls, is_learner });
+        done(self.cluster().member_add(request).await)
+    }
+
+    pub(crate) async fn remove(&self, id: u64) -> anyhow::Result<pb::MemberRemoveResponse> {
+        let request = self.request(pb::MemberRemoveRequest { id });
+        done(self.cluster().member_remove(request).await)
+    }
+
+    pub(crate) async fn promote(&self, id: u64) -> anyhow::Result<pb::MemberPromoteResponse> {
+        done(self.try_promote(id).await)
+    }
+
+    /// Promotes, or says in etcd's own words why not.
+    pub(crate) async fn try_promote(
+        &self,
+        id: u64,
+    ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+        let request = self.request(pb::MemberPromoteRequest { id });
+        self.cluster().member_promote(request).await
+    }
+
+    pub(crate) async fn update(
+        &self,
+        id: u64,
+        peer_ur_ls: Vec<String>,
+    ) -> anyhow::Result<pb::MemberUpdateResponse> {
+        let request = self.request(pb::MemberUpdateRequest { id, peer_ur_ls });
+        done(self.cluster().member_update(request).await)
+    }
+
+    /// The first `limit` keys from `from` to before `end`, with their values.
+    pub(crate) async fn range(
+        &self,
+        from: Vec<u8>,
+        end: &'static str,
+        limit: i64,
+    ) -> anyhow::Result<pb::RangeResponse> {
+        let (key, range_end) = (from.into(), end.into());
+        let request =
+            self.request(pb::RangeRequest { key, range_end, limit, ..Default::default() });
+        let mut store = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        done(store.range(request).await)
+    }
+
+    /// The keys that begin with `prefix`, as this member has them, which needs no quorum.
+    pub(crate) async fn below(&self, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
+        let request = self.request(pb::RangeRequest {
+            key: prefix.to_owned().into(),
+            range_end: [prefix.as_bytes(), &[0xff]].concat().into(),
+            serializable: true,
+            ..Default::default()
+        });
+        Ok(done(KvClient::new(self.channel.clone()).range(request).await)?.kvs)
+    }
+
+    /// The same for the value of one key.
+    pub(crate) async fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
+        Ok(self.below(key).await?.into_iter().find(|pair| pair.key == key).map(|pair| pair.value))
+    }
+
+    /// `lease` is 0 for a key that stays.
+    pub(crate) async fn put(&self, key: &[u8], value: Vec<u8>, lease: i64) -> anyhow::Result<()> {
+        let (key, value) = (Bytes::copy_from_slice(key), value.into());
+        let request = self.request(pb::PutRequest { key, value, lease, ..Default::default() });
+        done(KvClient::new(self.channel.clone()).put(request).await).map(drop)
+    }
+
+    pub(crate) async fn grant_lease(&self, ttl: i64) -> anyhow::Result<i64> {
+        let request = self.request(pb::LeaseGrantRequest { ttl, id: 0 });
+        Ok(done(LeaseClient::new(self.channel.clone()).lease_grant(request).await)?.id)
+    }
+
+    /// The id of the member that answers.
+    pub(crate) async fn member_id(&self) -> anyhow::Result<u64> {
+        Ok(self.status().await?.header.unwrap_or_default().member_id)
+    }
+
+    pub(crate) async fn status(&self) -> anyhow::Result<pb::StatusResponse> {
+        let request = self.request(pb::StatusRequest {});
+        done(MaintenanceClient::new(self.channel.clone()).status(request).await)
+    }
+}
+
+fn done<T>(answer: Result<Response<T>, Status>) -> anyhow::Result<T> {
+    match answer {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => bail!("{}", status.message()),
+    }
+}

@@ -1,0 +1,91 @@
+//! `kijabi apiserver`, and the whole binary when it is linked as `kube-apiserver`.
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow};
+use kijabi_apiserver::certificates::{LOOPBACK_NAME, PairFiles};
+use kijabi_apiserver::{ApiServer, Config};
+use kijabi_common::tasks::Shutdown;
+use kijabi_pki::{Pki, PkiOptions, write_private};
+use kube::config::Kubeconfig;
+
+use crate::cli::testing::{Controllers, NODES};
+use crate::{cli, testing};
+
+/// Runs an API server until `shutdown`.
+pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Result<()> {
+    let mut config = args.config()?;
+    let (has_own_clients, controllers) =
+        (config.tls.has_own_clients, args.standalone.test_controllers);
+    // kube-apiserver has no CA: the server's own keys are on disk for the start only.
+    let temporary = config.tls.is_pki_temporary.then(tempfile::tempdir).transpose();
+    let temporary = temporary.context("cannot create a temporary directory")?;
+    if let Some(temporary) = &temporary {
+        if config.tls.serving.is_none() {
+            config.tls.serving = Some(serving_pair(&config, temporary.path())?);
+        }
+        config.pki_dir = temporary.path().join("own");
+    }
+    let server = ApiServer::start(config).await?;
+    tracing::info!(address = %server.local_addr(), "the API server serves");
+    let mut kubeconfig = String::new();
+    if has_own_clients || args.admin_kubeconfig.is_some() {
+        kubeconfig = server.pki().admin_kubeconfig()?;
+    }
+    if has_own_clients {
+        kubeconfig = with_loopback_name(&kubeconfig)?;
+    }
+    drop(temporary);
+    if let Some(path) = &args.admin_kubeconfig {
+        write_private(path, kubeconfig.as_bytes())?;
+    }
+    // The controllers stop before the server that they talk to.
+    let beside = async {
+        if controllers == Controllers::None {
+            shutdown.wait().await;
+            return Ok(());
+        }
+        let (wanted, ready) = ((controllers, NODES), Shutdown::new());
+        testing::run(wanted, &kubeconfig, &server, &ready, &shutdown).await
+    };
+    let ended = tokio::select! {
+        ended = beside => ended,
+        () = server.wait() => Err(anyhow!("the API server stopped")),
+    };
+    server.shutdown().await;
+    ended
+}
+
+/// `apiserver.crt` and `apiserver.key` in `--cert-dir`. If neither is there, they are made, with the CA
+/// that signed the certificate appended to it.
+fn serving_pair(config: &Config, scratch: &Path) -> anyhow::Result<PairFiles> {
+    let dir = &config.pki_dir;
+    let (cert, key) = (dir.join("apiserver.crt"), dir.join("apiserver.key"));
+    if cert.exists() || key.exists() {
+        return Ok((cert, key));
+    }
+    let defaults = PkiOptions::default();
+    let options = PkiOptions {
+        advertise_address: config.advertised(),
+        client_address: config.client_address(),
+        service_address: config.service_cidr.nth(1).map_or(defaults.service_address, Into::into),
+        hostname: config.hostname.clone(),
+        ..defaults
+    };
+    let pki = Pki::ensure(&scratch.join("serving"), &options)?;
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("--cert-dir: cannot create {}", dir.display()))?;
+    write_private(&key, pki.serving().key_pem.as_bytes())?;
+    write_private(&cert, format!("{}{}", pki.serving().cert_pem, pki.ca_pem()).as_bytes())?;
+    Ok((cert, key))
+}
+
+/// A kubeconfig that asks for the certificate of the server's own CA, whichever others are shown.
+fn with_loopback_name(kubeconfig: &str) -> anyhow::Result<String> {
+    let mut parsed = Kubeconfig::from_yaml(kubeconfig)
+        .map_err(|error| kijabi_inspect::without_content(error.into()))?;
+    for cluster in parsed.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        cluster.tls_server_name = Some(LOOPBACK_NAME.to_owned());
+    }
+    Ok(serde_json::to_string_pretty(&parsed)?)
+}

@@ -1,0 +1,197 @@
+//! Runs what the command line asks for. The store reads its own arguments, in `run::store`.
+
+mod agent;
+mod apiserver;
+mod manual;
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kijabi_common::metrics::Component;
+
+use crate::cli::{Cli, Command};
+use crate::machine::layout;
+use crate::process::{component, logging};
+use crate::run::clients::{self, alone};
+use crate::run::{down, serving, up};
+use crate::{backup, cli, container_image, demo, operate, process, setup, testing};
+
+/// Runs what the command line asks for.
+pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
+    match cli.command {
+        // main hands it its arguments unread, unless something stands before it.
+        Command::Store => {
+            bail!("`store` has to come first: it takes etcd's flags, such as --log-level")
+        }
+        Command::Kubeconfig(args) => return kubeconfig(&args),
+        Command::Inspect(command) => return kijabi_inspect::run(*command),
+        Command::Completion { shell } => return manual::print_completion(shell),
+        Command::ManPages { folder } => return manual::write_pages(&folder),
+        Command::ContainerImage(args) => return container_image::write(&args),
+        Command::Envtest(args) => return testing::assets::write(&args),
+        Command::TestCluster(args) => return testing::cluster::main(args, &cli.log),
+        // It runs a store member for a moment, whose log would bury what it prints.
+        Command::Recover(_) if cli.log == "info" => logging::start("error")?,
+        _ => logging::start(&cli.log)?,
+    }
+    match cli.command {
+        Command::Up(args) => component::run(|shutdown| up::up(*args, shutdown)),
+        Command::Down(args) => component::run(|_| down::down(args)),
+        Command::Init(args) => {
+            component::run(|stop| process::interruptible(stop, setup::init(*args)))
+        }
+        Command::Join(args) => {
+            component::run(|stop| process::interruptible(stop, setup::join(*args)))
+        }
+        Command::Run(args) => component::run(|shutdown| crate::run::machine::run(args, shutdown)),
+        Command::Reset(args) => component::run(|_| setup::reset(args)),
+        Command::Status(args) => component::run(|_| operate::status(args)),
+        Command::Doctor(args) => component::run(|stop| operate::doctor(args, stop)),
+        Command::Recover(args) => component::run(|_| operate::recover(args)),
+        Command::Remove(args) => component::run(|_| operate::remove(args)),
+        Command::Token(args) => component::run(|_| setup::token(args)),
+        Command::Certs(args) => {
+            component::run(|stop| process::interruptible(stop, operate::certs(args)))
+        }
+        Command::SecretsEncrypt(args) => component::run(|stop| {
+            process::interruptible(stop, operate::rotation::secrets_encrypt(args))
+        }),
+        Command::Apiserver(args) => component::run(|shutdown| apiserver::run(*args, shutdown)),
+        Command::Scheduler(args) => component::run(|shutdown| scheduler(args, shutdown)),
+        Command::ControllerManager(args) => component::run(|shutdown| controllers(args, shutdown)),
+        Command::Ingress(args) => component::run(|shutdown| ingress(args, shutdown)),
+        Command::Agent(args) => component::run(|shutdown| agent::agent(*args, shutdown)),
+        Command::Backup(args) => backup::backup(args),
+        Command::Import(args) => backup::import(&args),
+        Command::Export(args) => backup::export(args),
+        Command::Image(args) => component::run(|_| crate::image::run(args)),
+        Command::DemoImage(args) => component::run(|_| demo_image(args)),
+        Command::Bench(args) => component::run(|_| kijabi_benches::load::run(*args)),
+        Command::Store
+        | Command::Kubeconfig(_)
+        | Command::Inspect(_)
+        | Command::Completion { .. }
+        | Command::ManPages { .. }
+        | Command::Envtest(_)
+        | Command::TestCluster(_)
+        | Command::ContainerImage(_) => unreachable!("handled above"),
+    }
+}
+
+fn kubeconfig(args: &cli::Kubeconfig) -> anyhow::Result<()> {
+    use std::io::Write as _;
+
+    let path = args.data.data_dir.join(layout::ADMIN_KUBECONFIG);
+    let text = std::fs::read(&path)
+        .with_context(|| format!("cannot read {} (is the cluster running?)", path.display()))?;
+    std::io::stdout().write_all(&text).context("cannot write to standard output")
+}
+
+async fn demo_image(args: cli::DemoImage) -> anyhow::Result<()> {
+    if let Some(output) = &args.output {
+        return demo::write(output, &args.name, &args.server);
+    }
+    let tar = demo::image(&args.name, &args.server)?;
+    let agent = args.data.data_dir.join(layout::AGENT_FOLDER);
+    kijabi_agent::image::import::import_into(&agent, &tar)
+        .await
+        .with_context(|| format!("cannot import {}", args.name))
+}
+
+async fn scheduler(
+    args: cli::Scheduler,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let config = component::scheduler_config(args.config.as_deref())?;
+    let kubeconfig = args.kubeconfig.as_ref().or(config.kubeconfig.as_ref());
+    let kubeconfig =
+        kubeconfig.context("neither --kubeconfig nor clientConnection.kubeconfig is set")?;
+    let client = component::client_of_file(kubeconfig, Some(Component::Scheduler)).await?;
+    let text = kijabi_common::config_text::read(kubeconfig)?;
+    let anonymous = component::anonymous_config(&text, None).await?;
+    args.serving.start(serving::SCHEDULER, anonymous, &shutdown).await?;
+    let options = kijabi_scheduler::Options { client, identity: election_identity(), config };
+    alone(clients::SCHEDULER, options, kijabi_scheduler::run, shutdown).await
+}
+
+async fn ingress(
+    args: cli::Ingress,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let client = component::client_of_file(&args.kubeconfig, None).await?;
+    let ports = (args.ports.0, args.ports.1);
+    let options = kijabi_ingress::Options { client, address: args.address, ports };
+    alone(clients::INGRESS, options, kijabi_ingress::run, shutdown).await
+}
+
+async fn controllers(
+    args: cli::ControllerManager,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    let client = component::client_of_file(&args.kubeconfig, Some(Component::Controllers)).await?;
+    let kubeconfig = kijabi_common::config_text::read(&args.kubeconfig)?;
+    let anonymous = component::anonymous_config(&kubeconfig, None).await?;
+    args.serving.start(serving::CONTROLLERS, anonymous.clone(), &shutdown).await?;
+    let anonymous = component::connect(anonymous, Some(Component::Controllers))?;
+    let root_ca_pem = root_ca(args.root_ca_file.as_deref(), &args.kubeconfig)?;
+    let files = args.cluster_signing_cert_file.zip(args.cluster_signing_key_file);
+    let cluster_signing = files.map(|(cert_file, key_file)| kijabi_controllers::ClusterSigning {
+        cert_file,
+        key_file,
+        duration: args.cluster_signing_duration,
+    });
+    let options = kijabi_controllers::Options {
+        client,
+        anonymous_client: args.use_service_account_credentials.then_some(anonymous),
+        root_ca_pem,
+        cluster_cidr: args.cluster_cidr,
+        cluster_signing,
+        identity: election_identity(),
+        node_monitor_grace_period: args.node_monitor_grace_period,
+    };
+    alone(clients::CONTROLLERS, options, kijabi_controllers::run, shutdown).await
+}
+
+/// The CA that pods are given: that of the file, or else the one of the kubeconfig's cluster.
+fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
+    let read = |path: &Path| {
+        kijabi_common::config_text::read(path)
+            .with_context(|| format!("cannot read {}", path.display()))
+    };
+    if let Some(file) = file {
+        return read(file);
+    }
+    let config = kube::config::Kubeconfig::read_from(kubeconfig)
+        .map_err(|error| kijabi_inspect::without_content(error.into()))?;
+    let current =
+        config.contexts.iter().find(|one| Some(&one.name) == config.current_context.as_ref());
+    let name = current.and_then(|one| one.context.as_ref()).map(|context| &context.cluster);
+    let cluster = config.clusters.iter().find(|one| Some(&one.name) == name);
+    let cluster = cluster.and_then(|one| one.cluster.clone()).unwrap_or_default();
+    match (cluster.certificate_authority_data, cluster.certificate_authority) {
+        (Some(data), _) => Ok(String::from_utf8(STANDARD.decode(data)?)?),
+        (None, Some(path)) => read(Path::new(&path)),
+        (None, None) => bail!("--root-ca-file is required: the kubeconfig names no CA"),
+    }
+}
+
+/// Who this process is in a leader election: two on one host must not be taken for one. (A whole
+/// `kijabi up` uses its node's name: its data folder is locked, so there is only one, and after a
+/// crash it need not wait for its own Lease to expire.)
+fn election_identity() -> String {
+    format!("{}_{:016x}", component::host_name(), kijabi_common::rng::positive_i64())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    #[test]
+    fn the_store_takes_no_flags_of_others() {
+        let cli = super::Cli::parse_from(["kijabi", "--log=debug", "store"]);
+        let error = super::run(cli).unwrap_err().to_string();
+        assert!(error.contains("`store` has to come first"), "{error}");
+    }
+}

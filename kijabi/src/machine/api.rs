@@ -1,0 +1,130 @@
+//! This machine's clients of the API server, and waiting for it.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kijabi_common::clock;
+use kube::Client;
+use kube::config::AuthInfo;
+
+use super::settings::Settings;
+use super::{layout, pem, service};
+use crate::process::component;
+
+/// How long the roles may take to come up.
+const READY_MAX: Duration = Duration::from_secs(180);
+const READY_POLL: Duration = Duration::from_millis(200);
+/// How long the cluster may take until it answers, and its store until it takes one more member: it
+/// takes one at a time.
+pub(crate) const CLUSTER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CLUSTER_POLL: Duration = Duration::from_millis(500);
+
+/// A client of the API server at `server`. Without an authority it believes whoever answers: what
+/// it reads has to be verified by other means.
+pub(crate) fn api_client(
+    server: impl std::fmt::Display,
+    ca_pem: Option<&str>,
+    auth: AuthInfo,
+) -> anyhow::Result<Client> {
+    Client::try_from(api_config(server, ca_pem, auth)?).context("cannot create an API client")
+}
+
+pub(super) fn api_config(
+    server: impl std::fmt::Display,
+    ca_pem: Option<&str>,
+    auth: AuthInfo,
+) -> anyhow::Result<kube::Config> {
+    let url = format!("https://{server}").parse().context("an address is part of a URL")?;
+    let mut config = kube::Config::new(url);
+    match ca_pem {
+        Some(ca_pem) => config.root_cert = Some(pem::certificates(ca_pem)?),
+        None => config.accept_invalid_certs = true,
+    }
+    config.auth_info = auth;
+    config.connect_timeout = Some(std::time::Duration::from_secs(5));
+    Ok(config)
+}
+
+/// The administrator's client of the cluster that this machine belongs to.
+pub(crate) async fn client(data: &Path) -> anyhow::Result<Client> {
+    // The kubeconfig may name a load balancer that does not work yet, or any more.
+    match Settings::load(data)?.and_then(|settings| settings.control_plane) {
+        Some(plane) => client_via(data, ([127, 0, 0, 1], plane.bind_port).into()).await,
+        None => {
+            let client =
+                component::client_of_file(&data.join(layout::ADMIN_KUBECONFIG), None).await;
+            client.context("run this on a control plane machine")
+        }
+    }
+}
+
+/// The administrator's client of one API server.
+pub(crate) async fn client_via(data: &Path, server: SocketAddr) -> anyhow::Result<Client> {
+    let path = data.join(layout::ADMIN_KUBECONFIG);
+    let text = std::fs::read_to_string(&path)
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    component::client_via(&text, Some(server)).await
+}
+
+/// Waits until this machine's API server is ready, and returns the administrator's client of it.
+pub(crate) async fn wait_for_api(data: &Path) -> anyhow::Result<Client> {
+    until("the API server", data, async || {
+        let client = client(data).await?;
+        is_ready(&client).await?;
+        Ok(client)
+    })
+    .await
+}
+
+/// An error if the API server is not ready.
+pub(crate) async fn is_ready(client: &Client) -> anyhow::Result<()> {
+    client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
+    Ok(())
+}
+
+/// An error if the Node is not ready.
+pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
+    let ready = ready.context("the Node has no status yet")?;
+    ensure!(ready.status == "True", "{}", ready.message.as_deref().unwrap_or("not ready"));
+    Ok(())
+}
+
+/// Tries until it succeeds; an error names the last reason and the log.
+pub(crate) async fn until<T>(
+    what: &str,
+    data: &Path,
+    attempt: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let deadline = clock::now() + READY_MAX;
+    loop {
+        match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(error) if clock::now() >= deadline => {
+                return Err(error.context(format!(
+                    "{what} was not ready within {} s; see {} or `journalctl -u kijabi`",
+                    READY_MAX.as_secs(),
+                    service::log(data).display()
+                )));
+            }
+            Err(_) => tokio::time::sleep(READY_POLL).await,
+        }
+    }
+}
+
+/// Asks the store again: another machine may be joining, or a leader being elected.
+pub(crate) async fn until_done<T>(
+    attempt: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let deadline = clock::now() + CLUSTER_MAX;
+    loop {
+        match attempt().await {
+            Err(_) if clock::now() < deadline => tokio::time::sleep(CLUSTER_POLL).await,
+            result => return result,
+        }
+    }
+}

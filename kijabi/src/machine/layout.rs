@@ -1,0 +1,264 @@
+//! Which files of a data directory are Kijabi's.
+//!
+//! The directory may be a mount point, and may hold what its owner put there: backups, static pods,
+//! configuration. Only what is listed here is ever deleted.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+
+use super::lock;
+
+/// The administrator's kubeconfig in the cluster's folder.
+pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
+/// The agent's folder in the cluster's folder.
+pub(crate) const AGENT_FOLDER: &str = "agent";
+/// The history's directory in the data directory.
+pub(crate) const HISTORY_FOLDER: &str = "history";
+/// The store's folder in the cluster's folder.
+pub(crate) const STORE_FOLDER: &str = "store";
+/// The folder of certificates and keys in the cluster's folder.
+pub(crate) const PKI_FOLDER: &str = "pki";
+/// Names the running process.
+pub(crate) const PID_FILE: &str = "kijabi.pid";
+/// Why the last run has failed, for `kijabi status`.
+pub(crate) const LAST_ERROR: &str = "last-error";
+
+/// Any of these shows that Kijabi has used a directory.
+const EVIDENCE: [&str; 6] = [
+    lock::FILE,
+    PID_FILE,
+    "store.begun",
+    "store/member/identity",
+    "agent/containerd/config.toml",
+    "agent/log/pods",
+];
+
+/// Kijabi's entries by directory, inner ones first. `*` stands for any text. The agent's teardown
+/// removes the rest.
+const OWN: [(&str, &[&str]); 7] = [
+    (HISTORY_FOLDER, &["db", "download", kijabi_history::IMPORT_FILE]),
+    ("store", &["member", "member.new", "member.replaced", "restore.new", "LOCK"]),
+    ("pki/etcd", KEYS),
+    ("pki", KEYS),
+    ("node", &["ca.crt", "client.pem", "serving.crt", "serving.key"]),
+    ("agent", &["kubelet.crt", "kubelet.key", "client-ca.crt"]),
+    (
+        "",
+        &[
+            ADMIN_KUBECONFIG,
+            "local.conf",
+            "api-servers.json",
+            super::place::FILE,
+            "holder",
+            "fenced",
+            "last-error",
+            "store.begun",
+            "store.sock",
+            "recovery.begun",
+            "restore.new",
+            "backup.lock",
+            "backup.last",
+            "backup.snapshot",
+            "backup.history",
+            "backup.upload",
+            "backup.download",
+            "kijabi.log",
+            PID_FILE,
+        ],
+    ),
+];
+const KEYS: &[&str] = &[
+    "*.crt",
+    "*.key",
+    "*.crt.new",
+    "*.cross",
+    "*.old",
+    "sa.pub",
+    "encryption-config.seen",
+    ".lock",
+    super::encryption::FILE,
+];
+/// Where the data of `local-path` volumes is.
+pub(crate) const VOLUMES: &str = "agent/volumes";
+
+/// Whether Kijabi has used this directory.
+pub(crate) fn is_kijabis(data: &Path) -> bool {
+    EVIDENCE.iter().any(|file| data.join(file).exists())
+        || matches!(super::settings::Settings::load(data), Ok(Some(_)))
+}
+
+/// The `local-path` volumes in a data directory.
+pub(crate) fn volumes(data: &Path) -> Vec<PathBuf> {
+    matching(&data.join(VOLUMES), &["pvc-*"])
+}
+
+/// Removes Kijabi's files, and the directory if that leaves it empty. It can be run again if it is
+/// interrupted. The agent's teardown comes first.
+pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
+    let held = lock::hold(data)?;
+    // First, so that a machine with half of its files does not start.
+    remove_all(data, &["machine.yaml"])?;
+    remove_all(&data.join(VOLUMES), if with_volumes { &[".new", "pvc-*"] } else { &[".new"] })?;
+    let _ = std::fs::remove_dir(data.join(VOLUMES));
+    let _ = std::fs::remove_dir(data.join("agent/manifests"));
+    for (directory, names) in OWN {
+        // Keys behind a link are their owner's, such as those in /etc/kubernetes/pki.
+        let is_linked = [directory, PKI_FOLDER].iter().any(|it| data.join(it).is_symlink());
+        if directory.starts_with(PKI_FOLDER) && is_linked {
+            continue;
+        }
+        let directory = data.join(directory);
+        remove_all(&directory, names)?;
+        // It stays if it is a mount point or has other files.
+        let _ = std::fs::remove_dir(directory);
+    }
+    // Volumes that stay are still Kijabi's to delete later.
+    if volumes(data).is_empty() {
+        remove_all(data, &[lock::FILE])?;
+    }
+    drop(held);
+    let _ = std::fs::remove_dir(data);
+    Ok(())
+}
+
+fn remove_all(directory: &Path, names: &[&str]) -> anyhow::Result<()> {
+    for path in matching(directory, names) {
+        let is_directory = path.symlink_metadata().is_ok_and(|found| found.is_dir());
+        let removed =
+            if is_directory { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        match removed {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed.with_context(|| format!("cannot remove {}", path.display()))?,
+        }
+    }
+    Ok(())
+}
+
+/// The entries with one of these names, and what interrupted writes of them have left.
+fn matching(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
+    let is_named = |found: &str| {
+        names.iter().any(|name| match name.split_once('*') {
+            Some((head, tail)) => found.starts_with(head) && found.ends_with(tail),
+            None => found == *name,
+        })
+    };
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let whole = name.strip_suffix(".part").unwrap_or(&name);
+        is_named(whole)
+            || (whole != name && whole.rsplit_once('.').is_some_and(|it| is_named(it.0)))
+    });
+    entries.map(|entry| entry.path()).collect()
+}
+
+/// An error if a control plane that has run here has lost a key that cannot be replaced. A new one
+/// would lock out every node and invalidate every token. `has_members`: its store speaks TLS.
+pub(crate) fn check_keys(data: &Path, has_members: bool) -> anyhow::Result<()> {
+    if !data.join(ADMIN_KUBECONFIG).exists() {
+        return Ok(());
+    }
+    let of_store = ["etcd/ca.crt", "etcd/ca.key"].into_iter().filter(|_| has_members);
+    let paths = ["ca.crt", "ca.key", "sa.key"].into_iter().chain(of_store);
+    let paths = paths.map(|file| data.join(PKI_FOLDER).join(file));
+    let lost = paths.filter(|path| !path.metadata().is_ok_and(|found| found.len() > 0));
+    let lost: Vec<String> = lost.map(|path| path.display().to_string()).collect();
+    ensure!(
+        lost.is_empty(),
+        "missing or empty: {}; copy from another control plane machine, or from a backup (tar xf \
+         BACKUP pki)",
+        lost.join(", ")
+    );
+    Ok(())
+}
+
+/// The cluster's folder, for root only.
+pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
+    anyhow::ensure!(
+        !path.join("member").exists(),
+        "{0} is the data directory of a store or of etcd: use another one (to begin with that data: \
+         kijabi import {0} --data-dir NEW/store, then kijabi up --data-dir NEW)",
+        path.display()
+    );
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.with_context(|| format!("cannot create the data directory {}", path.display()))?;
+    let closed = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700));
+    closed.with_context(|| {
+        format!("cannot restrict the permissions of the data directory {}", path.display())
+    })?;
+    path.canonicalize()
+        .with_context(|| format!("cannot read the data directory {}", path.display()))
+}
+
+/// Where the roles of this machine reach its store.
+pub(crate) fn store_socket(data: &Path) -> String {
+    format!("unix://{}", data.join("store.sock").display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directory_with(files: &[&str]) -> tempfile::TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        for path in files.iter().map(|file| directory.path().join(file)) {
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "x").unwrap();
+        }
+        directory
+    }
+
+    #[test]
+    fn common_names_do_not_make_a_directory_kijabis() {
+        let other = ["machine.yaml", "admin.conf", "pki/ca.key", "store/member/wal", "agent/log/a"];
+        assert!(!is_kijabis(directory_with(&other).path()));
+    }
+
+    #[test]
+    fn only_kijabis_files_are_removed_and_volumes_only_on_request() {
+        let own = [
+            "machine.yaml",
+            "machine.yaml.77.part",
+            "pki/ca.key",
+            "pki/etcd/ca.crt",
+            "node/client.pem",
+            "store/member/identity",
+        ];
+        let others =
+            ["notes", "store/notes", "pki/notes", "agent/config.yaml", "backups/cluster.tar"];
+        let volumes = ["agent/volumes/pvc-1", "agent/volumes/pvc-2/file"];
+        let directory = directory_with(&[&own[..], &others[..], &volumes[..]].concat());
+        let data = directory.path();
+        let count = |files: &[&str]| files.iter().filter(|file| data.join(file).exists()).count();
+        remove(data, false).unwrap();
+        assert_eq!((count(&own), count(&others), count(&volumes)), (0, 5, 2));
+        assert!(is_kijabis(data));
+        remove(data, true).unwrap();
+        assert_eq!((count(&others), count(&volumes)), (5, 0));
+
+        let directory = directory_with(&own);
+        remove(directory.path(), false).unwrap();
+        assert!(!directory.path().exists());
+    }
+
+    #[test]
+    fn keys_behind_a_link_stay() {
+        let (data, keys) = (directory_with(&[]), directory_with(&["ca.key", "etcd/ca.key"]));
+        std::os::unix::fs::symlink(keys.path(), data.path().join("pki")).unwrap();
+        remove(data.path(), true).unwrap();
+        assert!(keys.path().join("ca.key").exists() && keys.path().join("etcd/ca.key").exists());
+    }
+
+    #[test]
+    fn a_lost_key_is_named_unless_this_is_the_first_start() {
+        check_keys(directory_with(&[]).path(), true).unwrap();
+        let directory = directory_with(&["admin.conf", "pki/ca.crt", "pki/ca.key", "pki/sa.key"]);
+        check_keys(directory.path(), false).unwrap();
+        std::fs::write(directory.path().join("pki/sa.key"), "").unwrap();
+        let error = check_keys(directory.path(), true).unwrap_err().to_string();
+        assert!(error.contains("pki/sa.key") && error.contains("etcd/ca.key"), "{error}");
+    }
+}

@@ -1,0 +1,152 @@
+//! How `kijabi run` is started for good and stopped again: by systemd, or in the background.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+
+const UNIT: &str = "kijabi.service";
+/// Units written on this machine; they come before those of packages.
+const LOCAL: &str = "/etc/systemd/system";
+/// Units of packages.
+const PACKAGED: &str = "/usr/lib/systemd/system";
+/// What the package installs, for the package's program and the default data folder.
+const TEMPLATE: &str = include_str!("../../../packaging/kijabi.service");
+
+/// Starts the machine of `data`, now and, with systemd, after each reboot.
+pub(crate) fn start(data: &Path, detached: bool) -> anyhow::Result<()> {
+    if detached || !has_systemd() {
+        return start_detached(data);
+    }
+    let own = std::env::current_exe().context("this program's own path")?;
+    let path = Path::new(LOCAL).join(UNIT);
+    place(&unit(&own, data), &path, &Path::new(PACKAGED).join(UNIT))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    systemctl(&["daemon-reload"])?;
+    systemctl(&["enable", "--now", UNIT])
+}
+
+/// Where a machine that runs in the background logs to.
+pub(crate) fn log(data: &Path) -> PathBuf {
+    data.join("kijabi.log")
+}
+
+/// Stops the machine until [`resume`] or a reboot. Its pods keep running.
+pub(crate) async fn stop(data: &Path) -> anyhow::Result<()> {
+    if has_unit(data) {
+        systemctl(&["stop", UNIT])?;
+    }
+    crate::machine::pid::stop_running(data).await
+}
+
+/// Starts a stopped machine the way it was set up.
+pub(crate) fn resume(data: &Path) -> anyhow::Result<()> {
+    if has_unit(data) { systemctl(&["start", UNIT]) } else { start_detached(data) }
+}
+
+/// Whether systemd's unit runs the machine of this data directory.
+fn has_unit(data: &Path) -> bool {
+    let units = [LOCAL, PACKAGED].map(|place| std::fs::read_to_string(Path::new(place).join(UNIT)));
+    // The first one is the one that systemd knows.
+    let known = units.into_iter().find_map(Result::ok);
+    let own = format!("--data-dir {}", data.display());
+    has_systemd() && known.is_some_and(|unit| command(&unit).ends_with(&own))
+}
+
+/// Stops the unit for good, if it is this data folder's.
+pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
+    if !has_unit(data) {
+        return Ok(());
+    }
+    let local = Path::new(LOCAL).join(UNIT);
+    systemctl(&["disable", "--now", UNIT])?;
+    remove(&local).with_context(|| format!("cannot remove {}", local.display()))?;
+    systemctl(&["daemon-reload"])
+}
+
+pub(crate) fn has_systemd() -> bool {
+    // As sd_booted(3) tells it.
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// Sees to it that systemd finds `unit`. A package's unit that does the same serves as it is, and is
+/// not to be hidden by a local one from before.
+fn place(unit: &str, local: &Path, packaged: &Path) -> std::io::Result<()> {
+    let installed = std::fs::read_to_string(packaged);
+    if installed.is_ok_and(|installed| command(&installed) == command(unit)) {
+        remove(local)
+    } else {
+        std::fs::write(local, unit)
+    }
+}
+
+fn remove(file: &Path) -> std::io::Result<()> {
+    match std::fs::remove_file(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// What a unit starts.
+fn command(unit: &str) -> &str {
+    unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap_or_default()
+}
+
+fn unit(program: &Path, data: &Path) -> String {
+    TEMPLATE
+        .replace("/var/lib/kijabi", &data.display().to_string())
+        .replace("=/usr/bin/kijabi ", &format!("={} ", program.display()))
+}
+
+fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new("systemctl").args(arguments).output().context("systemctl")?;
+    ensure!(
+        output.status.success(),
+        "systemctl {}: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
+}
+
+fn start_detached(data: &Path) -> anyhow::Result<()> {
+    let path = log(data);
+    let log = File::options().create(true).append(true).open(&path);
+    let log = log.with_context(|| format!("cannot open {}", path.display()))?;
+    let own = std::env::current_exe().context("this program's own path")?;
+    // A session of its own, so that closing the terminal does not end it.
+    let mut command = Command::new("setsid");
+    command.arg("--fork").arg(own).arg("run").arg("--data-dir").arg(data);
+    let errors = log.try_clone().context("the log's handle")?;
+    command.stdin(Stdio::null()).stdout(log).stderr(errors).current_dir("/");
+    let status = command.status().context("cannot run setsid (package util-linux)")?;
+    ensure!(status.success(), "setsid failed");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_packages_unit_serves_where_it_fits() {
+        let folder = tempfile::tempdir().unwrap();
+        let (local, packaged) = (folder.path().join("local"), folder.path().join("packaged"));
+        let usual = unit("/usr/bin/kijabi".as_ref(), "/var/lib/kijabi".as_ref());
+        assert_eq!(usual, TEMPLATE);
+
+        place(&usual, &local, &packaged).unwrap();
+        assert_eq!(std::fs::read_to_string(&local).unwrap(), usual, "no package is installed");
+        std::fs::write(&packaged, TEMPLATE).unwrap();
+        place(&usual, &local, &packaged).unwrap();
+        assert!(!local.exists(), "it would hide the package's");
+
+        let other = unit("/var/lib/kijabi/bin/kijabi".as_ref(), "/srv/k8s".as_ref());
+        place(&other, &local, &packaged).unwrap();
+        let written = std::fs::read_to_string(&local).unwrap();
+        assert_eq!(command(&written), "/var/lib/kijabi/bin/kijabi run --data-dir /srv/k8s");
+        assert!(written.contains("\nConditionPathExists=/srv/k8s/machine.yaml\n"), "{written}");
+    }
+}

@@ -1,0 +1,331 @@
+//! What a machine of a cluster is, kept in its data folder.
+//!
+//! Owns: the file `machine.yaml`, which `kijabi init` and `kijabi join` write and `kijabi run`
+//! reads. People may edit it; unknown keys are an error, because a misspelled one would be ignored.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use k8s_openapi::api::core::v1::Taint;
+use kijabi_pki::write_private;
+use serde::{Deserialize, Serialize};
+
+use super::ingress::IngressPorts;
+use super::location::{Location, Variables};
+
+const FILE: &str = "machine.yaml";
+/// The form of the file.
+const VERSION: u32 = 1;
+/// Port on loopback where each machine has all API servers behind one address.
+pub(crate) const LOCAL_API_PORT: u16 = 6444;
+
+/// One machine of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Settings {
+    version: u32,
+    /// The name of the Node.
+    pub(crate) node_name: String,
+    /// The machine's address for the others.
+    pub(crate) node_ip: IpAddr,
+    /// Whether a worker that loses that one may also move to another interface.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follow_node_ip: bool,
+    /// Labels that the node gives itself.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) node_labels: BTreeMap<String, String>,
+    /// Taints that the Node is registered with, as `key=value:effect`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) node_taints: Vec<String>,
+    /// Port of the node agent's server.
+    pub(crate) kubelet_port: u16,
+    /// Port on loopback that leads to whichever API server is ready.
+    #[serde(default = "local_api_port")]
+    pub(crate) local_api_port: u16,
+    /// CRI socket of a container runtime to use instead of an own containerd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) container_runtime_endpoint: Option<PathBuf>,
+    /// A CNI plugin to use instead of the built-in pod network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cni: Option<kijabi_agent::ExternalCni>,
+    /// Backend, MTU and the other choices for the network.
+    #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
+    pub(crate) network: kijabi_network::Options,
+    /// The kubelet's root directory, if it is not the default one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root_dir: Option<PathBuf>,
+    /// The API servers known when the machine joined.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) api_servers: Vec<SocketAddr>,
+    /// When the backup was made that this machine has brought the cluster back from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_from: Option<String>,
+    /// What is the same on all machines.
+    pub(crate) cluster: Cluster,
+    /// Only on machines that carry the control plane.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) control_plane: Option<ControlPlane>,
+}
+
+/// What all machines of a cluster have in common.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Cluster {
+    /// Range of all pods' addresses.
+    pub(crate) pod_network_cidr: String,
+    /// Range of services' addresses.
+    pub(crate) service_cidr: String,
+    /// The cluster's DNS domain.
+    pub(crate) service_dns_domain: String,
+    /// How long a node may be silent until it counts as lost, if not as long as usual.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) node_monitor_grace_period: Option<String>,
+    /// Issuers of service-account tokens, if they are not the usual ones; the first one issues them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) service_account_issuers: Vec<String>,
+    /// `HOST:PORT` of a load balancer or DNS name for all API servers, which `admin.conf` names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) control_plane_endpoint: Option<String>,
+    /// An address that one control plane machine at a time answers for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) floating_address: Option<Ipv4Addr>,
+}
+
+/// A machine's part of the control plane.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct ControlPlane {
+    /// Port of the API server.
+    pub(crate) bind_port: u16,
+    /// More names and addresses for the API server's certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cert_extra_sans: Vec<String>,
+    /// More flags of this API server, such as `--audit-log-path=/var/log/audit.log`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) apiserver_args: Vec<String>,
+    /// More flags of this store member, such as `--quota-backend-bytes=8589934592`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) store_args: Vec<String>,
+    /// Port of the store for clients with a certificate.
+    pub(crate) store_client_port: u16,
+    /// Port of the store for its other members.
+    pub(crate) store_peer_port: u16,
+    /// The store's members when this one was added, as `name=url,…`; empty for the first one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) store_joins: String,
+    /// Ports at which Ingresses are served, once there are any, or `none`.
+    #[serde(default, skip_serializing_if = "IngressPorts::are_usual")]
+    pub(crate) ingress_ports: IngressPorts,
+    /// Backups of the cluster that this machine makes when no other one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup: Option<Schedule>,
+}
+
+/// Backups that are made without being asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Schedule {
+    /// Where they go: a folder, or `s3://BUCKET/KEY`.
+    pub(crate) folder: Location,
+    /// The `AWS_…` variables that the store of the bucket is reached with.
+    #[serde(default, skip_serializing_if = "Variables::is_empty")]
+    pub(crate) s3: Variables,
+    /// The time between two of them, such as 12h.
+    pub(crate) every: String,
+    /// How many are kept.
+    pub(crate) keep: u32,
+}
+
+fn local_api_port() -> u16 {
+    LOCAL_API_PORT
+}
+
+// === impl Settings ===
+
+impl Settings {
+    /// Settings of a machine without a control plane.
+    pub(crate) fn new(node_name: String, node_ip: IpAddr, cluster: Cluster) -> Self {
+        Self {
+            version: VERSION,
+            node_name,
+            node_ip,
+            follow_node_ip: false,
+            node_labels: BTreeMap::new(),
+            node_taints: Vec::new(),
+            kubelet_port: 10250,
+            local_api_port: LOCAL_API_PORT,
+            container_runtime_endpoint: None,
+            cni: None,
+            network: kijabi_network::Options::default(),
+            root_dir: None,
+            api_servers: Vec::new(),
+            restored_from: None,
+            cluster,
+            control_plane: None,
+        }
+    }
+
+    /// Where the settings of the machine with this data folder are.
+    pub(crate) fn path(data: &Path) -> PathBuf {
+        data.join(FILE)
+    }
+
+    /// Reads the settings; `None` if the machine belongs to no cluster yet.
+    pub(crate) fn load(data: &Path) -> anyhow::Result<Option<Self>> {
+        let path = Self::path(data);
+        let text = match kijabi_common::config_text::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+        };
+        Self::parse(&text).with_context(|| format!("in {}", path.display())).map(Some)
+    }
+
+    /// The resolved data directory and the settings of a machine that must be part of a cluster.
+    pub(crate) fn of_machine(data: &Path) -> anyhow::Result<(PathBuf, Self)> {
+        let settings = Self::load(data)?.with_context(|| {
+            if data.join("node").exists() {
+                let remedy = "put it back, or run `kijabi reset` and then `kijabi join`";
+                return format!("{} is missing: {remedy}", Self::path(data).display());
+            }
+            format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
+        })?;
+        Ok((data.canonicalize().context("cannot read the data directory")?, settings))
+    }
+
+    /// The machine's part of the control plane; an error on a worker.
+    pub(crate) fn plane(&self) -> anyhow::Result<&ControlPlane> {
+        self.control_plane.as_ref().context("run this on a control plane machine")
+    }
+
+    /// The taints that the Node is registered with.
+    pub(crate) fn taints(&self) -> anyhow::Result<Vec<Taint>> {
+        let parse = |text: &String| {
+            super::node_flags::taint(text).map_err(|why| anyhow!("node taint {text:?}: {why}"))
+        };
+        self.node_taints.iter().map(parse).collect()
+    }
+
+    /// The additional names in the API server's certificate.
+    pub(crate) fn api_names(&self) -> Vec<String> {
+        let own = self.control_plane.iter().flat_map(|plane| plane.cert_extra_sans.clone());
+        let shared = self.cluster.control_plane_endpoint.as_deref().map(super::node_flags::host_of);
+        let floating = self.cluster.floating_address.map(|address| address.to_string());
+        own.chain(shared.map(str::to_owned)).chain(floating).collect()
+    }
+
+    /// The administrator's kubeconfig, for the control plane endpoint or floating address if there is
+    /// one.
+    pub(crate) fn admin_kubeconfig(&self, pki: &kijabi_pki::Pki) -> anyhow::Result<String> {
+        let port = self.plane()?.bind_port;
+        Ok(match (&self.cluster.control_plane_endpoint, self.cluster.floating_address) {
+            (Some(endpoint), _) => pki.admin_kubeconfig_via(endpoint)?,
+            (None, Some(floating)) => {
+                pki.admin_kubeconfig_via(SocketAddr::from((floating, port)))?
+            }
+            (None, None) => pki.admin_kubeconfig()?,
+        })
+    }
+
+    /// Prints what `--dry-run` would have written, without credentials.
+    pub(crate) fn print_plan(mut self, data: &Path) -> anyhow::Result<()> {
+        if let Some(schedule) = self.control_plane.as_mut().and_then(|it| it.backup.as_mut()) {
+            schedule.s3.values_mut().for_each(|value| "hidden".clone_into(value));
+        }
+        let (path, text) = (Self::path(data), serde_saphyr::to_string(&self)?);
+        crate::process::say(format_args!(
+            "[dry-run] nothing was changed; {} would be:\n{text}",
+            path.display()
+        ));
+        Ok(())
+    }
+
+    fn parse(text: &str) -> anyhow::Result<Self> {
+        /// Read first: a newer file has keys that are unknown here.
+        #[derive(Deserialize)]
+        struct Form {
+            version: u32,
+        }
+
+        let Form { version } = serde_saphyr::from_str(text)?;
+        ensure!(
+            version == VERSION,
+            "version {version} is not known to this build, which reads version {VERSION}"
+        );
+        Ok(serde_saphyr::from_str(text)?)
+    }
+
+    /// Writes the settings, whole or not at all.
+    pub(crate) fn save(&self, data: &Path) -> anyhow::Result<()> {
+        let text = serde_saphyr::to_string(self).context("the settings cannot be written")?;
+        Ok(write_private(&Self::path(data), text.as_bytes())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings() -> Settings {
+        let cluster = Cluster {
+            pod_network_cidr: "172.16.0.0/16".into(),
+            service_cidr: "10.96.0.0/16".into(),
+            service_dns_domain: "cluster.local".into(),
+            node_monitor_grace_period: None,
+            service_account_issuers: Vec::new(),
+            control_plane_endpoint: None,
+            floating_address: None,
+        };
+        Settings::new("m1".into(), IpAddr::from([192, 0, 2, 1]), cluster)
+    }
+
+    #[test]
+    fn settings_are_read_as_they_were_written() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(Settings::load(folder.path()).unwrap(), None);
+        let mut written = settings();
+        written.save(folder.path()).unwrap();
+        assert_eq!(Settings::load(folder.path()).unwrap(), Some(written.clone()));
+        written.control_plane = Some(ControlPlane {
+            bind_port: 6443,
+            cert_extra_sans: vec!["api.example.org".into()],
+            apiserver_args: vec!["--audit-log-path=-".into()],
+            store_args: vec!["--quota-backend-bytes=1".into()],
+            store_client_port: 2379,
+            store_peer_port: 2380,
+            store_joins: "m1=https://192.0.2.1:2380".into(),
+            backup: Some(Schedule {
+                folder: "s3://backups/m1".parse().unwrap(),
+                s3: Variables::from([("AWS_REGION".into(), "eu-central-1".into())]),
+                every: "12h".into(),
+                keep: 5,
+            }),
+            ingress_ports: IngressPorts(0, 0),
+        });
+        written.save(folder.path()).unwrap();
+        assert_eq!(Settings::load(folder.path()).unwrap(), Some(written));
+    }
+
+    #[test]
+    fn a_file_of_the_first_release_opens_and_is_written_the_same() {
+        let text = "version: 1\nnode-name: m1\nnode-ip: 192.0.2.1\nkubelet-port: 10250\n\
+                    local-api-port: 6444\ncluster:\n  pod-network-cidr: 172.16.0.0/16\n  \
+                    service-cidr: 10.96.0.0/16\n  service-dns-domain: cluster.local\n\
+                    control-plane:\n  bind-port: 6443\n  store-client-port: 2379\n  \
+                    store-peer-port: 2380\n";
+        let written = serde_saphyr::to_string(&Settings::parse(text).unwrap()).unwrap();
+        let value = |text: &str| serde_saphyr::from_str::<serde_json::Value>(text).unwrap();
+        assert_eq!(value(&written), value(text));
+    }
+
+    #[test]
+    fn a_misspelled_key_and_a_newer_form_are_errors() {
+        let text = serde_saphyr::to_string(&settings()).unwrap();
+        let misspelled = text.replace("kubelet-port", "kubelet-prot");
+        assert!(Settings::parse(&misspelled).is_err());
+        let newer = text.replace("version: 1", "version: 2");
+        let error = Settings::parse(&newer).unwrap_err().to_string();
+        assert!(error.contains("version 2 is not known"), "{error}");
+    }
+}

@@ -1,0 +1,100 @@
+//! The metrics of a machine that belong to no role: its store member and its certificates. The shipped
+//! alerts read them, so that one token suffices and the store's own port can stay closed.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use kijabi_common::clock;
+use kijabi_common::metrics::Component::{ApiServer, Kubelet};
+use kijabi_server::Member;
+use prometheus::{IntCounter, IntGaugeVec};
+
+use super::expiry;
+
+const STORE_EVERY: Duration = Duration::from_secs(5);
+const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
+const NONE: &[&str] = &[];
+
+static STORE: LazyLock<[IntGaugeVec; 4]> = LazyLock::new(|| {
+    [
+        ("kijabi_store_has_leader", "1 while this machine's store member knows a leader."),
+        ("kijabi_store_voters", "Voting members of the store."),
+        ("kijabi_store_size_bytes", "Size of the store, as the quota counts it."),
+        ("kijabi_store_quota_bytes", "Size at which the store refuses writes."),
+    ]
+    .map(|(name, help)| ApiServer.gauge(name, help, NONE))
+});
+
+struct Certificates {
+    ends: IntGaugeVec,
+    /// By the file in the directory `node`.
+    left: [(&'static str, IntGaugeVec); 2],
+    client_failures: IntCounter,
+    server_failures: IntCounter,
+}
+
+static CERTIFICATES: LazyLock<Certificates> = LazyLock::new(|| {
+    let left = |name| Kubelet.gauge(name, "Seconds until the certificate expires.", NONE);
+    let failures =
+        |name| Kubelet.counter(name, "Renewals that failed.", NONE).with_label_values(NONE);
+    Certificates {
+        ends: Kubelet.gauge(
+            "kijabi_certificate_expiration_timestamp_seconds",
+            "When a certificate of this machine expires, by its path in the data directory.",
+            &["file"],
+        ),
+        left: [
+            ("node/client.pem", left("kubelet_certificate_manager_client_ttl_seconds")),
+            ("node/serving.crt", left("kubelet_certificate_manager_server_ttl_seconds")),
+        ],
+        client_failures: failures("kubelet_certificate_manager_client_expiration_renew_errors"),
+        server_failures: failures("kubelet_server_expiration_renew_errors"),
+    }
+});
+
+/// Keeps the store's metrics up to date until dropped.
+pub(crate) async fn follow_store(member: &Member) -> Infallible {
+    let mut ticks = clock::every(STORE_EVERY);
+    loop {
+        ticks.tick().await;
+        let Some(now) = member.vitals() else {
+            // It is being repaired.
+            STORE[0].with_label_values(NONE).set(0);
+            continue;
+        };
+        let values = [u64::from(now.has_leader), now.voters, now.size_bytes, now.quota_bytes];
+        for (gauge, value) in STORE.iter().zip(values) {
+            gauge.with_label_values(NONE).set(value as i64);
+        }
+    }
+}
+
+/// Keeps the metrics of the certificates in this data directory up to date until dropped.
+pub(crate) async fn follow_certificates(data: PathBuf) {
+    let mut ticks = clock::every(CERTIFICATES_EVERY);
+    loop {
+        ticks.tick().await;
+        let (found, now) = (expiry::all(&data), (clock::wall_ms() / 1_000) as i64);
+        CERTIFICATES.ends.reset();
+        for certificate in found {
+            let file = certificate.path.strip_prefix(&data).unwrap_or(&certificate.path);
+            let (file, end) = (file.to_string_lossy(), certificate.not_after as i64);
+            CERTIFICATES.ends.with_label_values(&[&file]).set(end);
+            for (_, left) in CERTIFICATES.left.iter().filter(|(name, _)| *name == file) {
+                left.with_label_values(NONE).set(end - now);
+            }
+        }
+    }
+}
+
+/// Counts a failed renewal of the node's client certificate.
+pub(crate) fn client_renewal_failed() {
+    CERTIFICATES.client_failures.inc();
+}
+
+/// Counts a failed renewal of the node's serving certificate.
+pub(crate) fn server_renewal_failed() {
+    CERTIFICATES.server_failures.inc();
+}

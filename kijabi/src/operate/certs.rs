@@ -1,0 +1,86 @@
+//! `kijabi certs`: the certificates of this machine.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use kijabi_common::clock;
+
+use crate::cli::machine as flags;
+use crate::cluster::kubeadm;
+use crate::machine::identity::NodeIdentity;
+use crate::machine::sealed::CertificateKey;
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
+use crate::machine::{api, expiry, layout, service};
+use crate::process::say;
+
+const DAY: u64 = 86_400;
+
+/// Runs one of the subcommands.
+pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
+    match command {
+        flags::Certs::CertificateKey => say(format_args!("{}", CertificateKey::random())),
+        flags::Certs::Upload { data, certificate_key } => {
+            let given = certificate_key.as_deref().map(str::parse).transpose()?;
+            let key = given.unwrap_or_else(CertificateKey::random);
+            let client = api::client(&data.data_dir).await?;
+            kubeadm::upload_certs(&client, &data.data_dir.join(layout::PKI_FOLDER), &key).await?;
+            say(format_args!("{key}"));
+        }
+        flags::Certs::Renew { data, .. } => renew(&data.data_dir).await?,
+        flags::Certs::RotateCa(args) => super::rotation::rotate_ca(args).await?,
+        flags::Certs::CheckExpiration { data } => {
+            let found = expiry::all(&data.data_dir);
+            anyhow::ensure!(!found.is_empty(), "{} has no certificates", data.data_dir.display());
+            let now = clock::wall_ms() / 1_000;
+            say(format_args!(
+                "{:<44}{:<22}{:<15}AUTHORITY",
+                "CERTIFICATE", "EXPIRES", "RESIDUAL TIME"
+            ));
+            for certificate in found {
+                let name = certificate.path.strip_prefix(&data.data_dir);
+                let name = name.unwrap_or(&certificate.path).display().to_string();
+                let seconds = i64::try_from(certificate.not_after).unwrap_or(i64::MAX);
+                let ends = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
+                let left = format!("{}d", certificate.not_after.saturating_sub(now) / DAY);
+                let authority = if certificate.is_authority { "yes" } else { "no" };
+                say(format_args!("{name:<44}{:<22}{left:<15}{authority}", ends.to_string()));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn renew(data: &Path) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(data)?;
+    if settings.control_plane.is_some() {
+        layout::check_keys(&data, true)?;
+        service::stop(&data).await?;
+        // A start issues what is missing.
+        for certificate in expiry::all(&data).iter().filter(|it| it.is_generated) {
+            let path = &certificate.path;
+            std::fs::remove_file(path)
+                .with_context(|| format!("cannot remove {}", path.display()))?;
+        }
+        service::resume(&data)?;
+        api::wait_for_api(&data).await?;
+        let serving = data.join("node/serving.crt");
+        let is_written =
+            async || expiry::is_valid(&serving).then_some(()).context("not issued yet");
+        api::until("the node's certificate", &data, is_written).await?;
+        say(format_args!("renewed; copies of {} work until they expire", layout::ADMIN_KUBECONFIG));
+        return Ok(());
+    }
+    let mut renewed = Err(anyhow::anyhow!("no API server is known"));
+    for server in Servers::new(&data, None, &settings.node_name).known(&settings.api_servers) {
+        renewed = NodeIdentity::new(&data).request(&settings, server, true).await;
+        if renewed.is_ok() {
+            break;
+        }
+    }
+    renewed?;
+    service::stop(&data).await?;
+    service::resume(&data)?;
+    say(format_args!("renewed"));
+    Ok(())
+}

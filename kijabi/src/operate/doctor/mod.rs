@@ -1,0 +1,116 @@
+//! `kijabi doctor`: tries the paths that workloads depend on, from a pod on this machine.
+//!
+//! Checks that read or create the cluster's objects need the administrator's credentials, so a worker
+//! skips them.
+
+mod cluster;
+mod egress;
+mod host;
+mod vantage;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use k8s_openapi::api::core::v1::Pod;
+use kijabi_common::tasks::Shutdown;
+use kube::Client;
+
+use self::vantage::{TestPods, Vantage};
+use super::status;
+use crate::cli::machine as flags;
+use crate::machine::api;
+use crate::machine::identity::NodeIdentity;
+use crate::machine::settings::Settings;
+use crate::process::{interruptible, say};
+
+/// How long the API may take to list or delete a few pods.
+const PODS_MAX: Duration = Duration::from_secs(5);
+/// How long one check may take.
+const CHECK_MAX: Duration = Duration::from_secs(20);
+
+/// Prints a check's line and returns whether it passed.
+async fn run(name: &str, check: impl Future<Output = anyhow::Result<String>>) -> bool {
+    let outcome = tokio::time::timeout(CHECK_MAX, check).await;
+    match outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time"))) {
+        Ok(found) => {
+            say(format_args!("ok    {name:<14}{found}"));
+            true
+        }
+        Err(error) => {
+            say(format_args!("FAIL  {name:<14}{error:#}"));
+            false
+        }
+    }
+}
+
+/// `well` if nothing was found.
+fn verdict(found: &[String], well: String) -> anyhow::Result<String> {
+    ensure!(found.is_empty(), found.join(&format!("\n{:20}", "")));
+    Ok(well)
+}
+
+/// Runs the command. A failed check is an error, for the exit code.
+pub(crate) async fn doctor(args: flags::Doctor, signal: Shutdown) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
+    let local = ([127, 0, 0, 1], settings.local_api_port).into();
+    let (client, pods) = if settings.control_plane.is_some() {
+        let client = api::client(&data).await?;
+        let pods = TestPods::new(&client);
+        (client, Some(pods))
+    } else {
+        (NodeIdentity::new(&data).client(local)?, None)
+    };
+    let checks = check_all(&data, &settings, &args.egress, &client, pods.as_ref());
+    let outcome = interruptible(signal, checks).await;
+    if let Some(pods) = pods {
+        // If they stay, they end by themselves, and the next run deletes them.
+        let _ = tokio::time::timeout(PODS_MAX, pods.delete()).await;
+    }
+    outcome
+}
+
+async fn listed(pods: impl Future<Output = anyhow::Result<Vec<Pod>>>) -> Vec<Pod> {
+    tokio::time::timeout(PODS_MAX, pods).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+async fn check_all(
+    data: &Path,
+    settings: &Settings,
+    targets: &[String],
+    client: &Client,
+    pods: Option<&TestPods>,
+) -> anyhow::Result<()> {
+    let own = settings.node_name.as_str();
+    let healthy = async { verdict(&status::problems(data).await?, "healthy".into()) };
+    let (mut passed, mut started) = (vec![run("status", healthy).await], Vec::new());
+    if let Some(pods) = pods {
+        passed.push(run("pods", pods.start(client, own)).await);
+        started = listed(pods.started()).await;
+    }
+    let is_here =
+        |pod: &&Pod| pod.spec.as_ref().and_then(|it| it.node_name.as_deref()) == Some(own);
+    let mut here: Vec<Pod> = started.iter().filter(is_here).cloned().collect();
+    here.extend(listed(vantage::running(client, own)).await);
+    let from = Vantage::of_any(&here).unwrap_or_else(Vantage::machine);
+    passed.extend([
+        run("service", host::service(&from, settings)).await,
+        run("dns", host::dns(&from, settings)).await,
+        run("egress", egress::check(&from, targets)).await,
+    ]);
+    if pods.is_some() {
+        passed.extend([
+            run("pod network", cluster::pod_network(client, (&from, own), started)).await,
+            run("disk", host::disk(data)).await,
+            run("node agents", cluster::node_agents(client)).await,
+            run("clocks", cluster::clocks(client)).await,
+            run("webhooks", cluster::webhooks(client)).await,
+            run("api services", cluster::api_services(client)).await,
+        ]);
+    } else {
+        say(format_args!("The other checks run on a control plane machine."));
+    }
+    let failed = passed.iter().filter(|passed| !**passed).count();
+    ensure!(failed == 0, "{failed} of {} checks failed", passed.len());
+    Ok(())
+}

@@ -1,0 +1,14 @@
+//! The commands that examine, repair and change a running cluster.
+
+pub(crate) mod certs;
+pub(crate) mod doctor;
+pub(crate) mod recover;
+pub(crate) mod remove;
+pub(crate) mod rotation;
+pub(crate) mod status;
+
+pub(crate) use certs::certs;
+pub(crate) use doctor::doctor;
+pub(crate) use recover::recover;
+pub(crate) use remove::remove;
+pub(crate) use status::status;

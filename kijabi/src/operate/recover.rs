@@ -1,0 +1,206 @@
+//! `kijabi recover`: makes this machine the only one of the control plane, with the data of its own
+//! store member or of a backup.
+//!
+//! Either way a new store is built beside the old one and then takes its place. It has new ids, so
+//! that lost members cannot disturb it, and higher revisions, because this member may lack writes
+//! that clients have seen. By both, a lost machine that returns knows to stop (`run::fence`). An
+//! interrupted run is completed by running it again.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use kijabi_pki::write_private;
+use kijabi_server::Member;
+
+use crate::backup::cluster as cluster_backup;
+use crate::cli::machine as flags;
+use crate::cluster::survey::Survey;
+use crate::cluster::{description, key_sync};
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
+use crate::machine::{address, api, expiry, layout, lock, service, store_args};
+use crate::process::{confirm, say};
+use crate::run::fence;
+
+/// Exists from the first change until the recovery is complete.
+const MARK: &str = "recovery.begun";
+/// How long the member may take to read its data and elect itself.
+const START_MAX: Duration = Duration::from_secs(300);
+
+/// Runs the command.
+pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
+    let (data, mut settings) = Settings::of_machine(&args.data.data_dir)?;
+    let port = settings.plane()?.bind_port;
+    address::check(&settings)?;
+    let backup = cluster_backup::fetch(args.from_backup.as_ref(), &data).await?;
+    let saved = backup.as_deref().map(|it| cluster_backup::check_own(it, &data)).transpose()?;
+    let survey = Survey::take(&data, Some(&settings)).await;
+    let may_be_healthy = saved.is_some() || data.join(MARK).exists();
+    check_alone(&survey, &settings.node_name, may_be_healthy)?;
+    // The new revision is taken from the clock.
+    expiry::check_clock(&expiry::all(&data))?;
+    if saved.is_none() {
+        key_sync::check(&data, &settings).await?;
+        layout::check_keys(&data, true)?;
+    }
+    if !args.force {
+        let lost = match &saved {
+            Some(time) => format!("Everything written after {time} is lost."),
+            None => "Writes that have not reached this machine are lost.".to_owned(),
+        };
+        let others = "Other control plane machines have to be reset and to join again.";
+        confirm(
+            "recover",
+            &format!("This machine becomes the whole control plane. {lost} {others}"),
+        )?;
+    }
+
+    write_private(&data.join(MARK), b"")?;
+    say(format_args!("[recover] stopping this machine's control plane; its pods keep running"));
+    service::stop(&data).await?;
+    let held = lock::hold(&data)?;
+    cluster_backup::put_in_place(&data)?;
+    if let Some(backup) = backup.as_deref() {
+        cluster_backup::restore_own(backup, &data, &settings)?;
+    } else {
+        let member = start_alone(&data, &settings).await?;
+        let copied = cluster_backup::copy_store(&data, &settings).await;
+        member.shutdown().await;
+        copied?;
+    }
+    fence::forget(&data)?;
+    cluster_backup::replace_store(&data)?;
+    let own = SocketAddr::new(settings.node_ip, port);
+    Servers::new(&data, None, &settings.node_name).forget_all_but(own)?;
+    if let Some(plane) = &mut settings.control_plane {
+        plane.store_joins.clear();
+    }
+    settings.save(&data)?;
+    drop(held);
+
+    let now = kijabi_client::time::now();
+    say(format_args!("[recover] starting the control plane"));
+    service::resume(&data)?;
+    let client = api::wait_for_api(&data).await?;
+    cluster_backup::forget_old_machines(&client, &settings.node_name, now).await?;
+    let peer_urls: Vec<String> = survey.members.into_iter().flat_map(|it| it.peer_urls).collect();
+    description::forget_machines(&client, &peer_urls, own).await;
+    std::fs::remove_file(data.join(MARK)).context("cannot record the end of the recovery")?;
+    say(format_args!(
+        "[recover] {} is the only control plane machine. To add others, run `kijabi reset` on those \
+         that were part of it, then there the line that this prints:\n  kijabi token create \
+         --print-join-command --certificate-key $(kijabi certs upload)",
+        settings.node_name
+    ));
+    Ok(())
+}
+
+/// An error unless this member is the only one that runs, and it needs help. One that works alone
+/// `may_be_healthy`.
+fn check_alone(survey: &Survey, own: &str, may_be_healthy: bool) -> anyhow::Result<()> {
+    let others = survey.members.iter().filter(|member| member.name != own);
+    let running = others.filter_map(|it| Some(format!("{} (lag {})", it.name, survey.lag(it)?)));
+    let running: Vec<_> = running.collect();
+    if survey.has_quorum && !may_be_healthy {
+        bail!(
+            "the store has a quorum, so there is nothing to recover; `kijabi remove NAME` removes a \
+             machine that is lost, and --from-backup goes back to a backup"
+        );
+    }
+    let own_log = survey.members.iter().find(|it| it.name == own).and_then(|it| it.log);
+    let advice = match survey.most_advanced().filter(|_| !may_be_healthy) {
+        Some(_) if own_log.is_none() => {
+            "start kijabi here, too, and recover on the one with the least lag in `kijabi status`"
+                .to_owned()
+        }
+        Some(best) if best.log > own_log => format!(
+            "{0} has writes that this machine lacks: stop kijabi on all but {0}, and recover there",
+            best.name
+        ),
+        _ => "stop kijabi on their machines first".to_owned(),
+    };
+    ensure!(
+        running.is_empty(),
+        "other store members are running: {}; {advice}",
+        running.join(", ")
+    );
+    if let Some((address, why)) = survey.unidentified.first_key_value() {
+        bail!(
+            "a store member runs at {address} and may have a quorum, but cannot be asked ({why}); \
+             see `kijabi status` here and there. To recover here, stop that machine first"
+        );
+    }
+    let is_alone = matches!(&survey.members[..], [only] if only.name == own);
+    ensure!(!survey.has_quorum || is_alone, "other store members have a quorum; stop them first");
+    Ok(())
+}
+
+/// Starts the member as a cluster of its own, which commits all that its log holds.
+async fn start_alone(data: &Path, settings: &Settings) -> anyhow::Result<Member> {
+    let data_dir = data.join(layout::STORE_FOLDER);
+    ensure!(
+        data_dir.join("member/identity").exists(),
+        "{} has no data: recover on another machine, or give --from-backup",
+        data_dir.display()
+    );
+    let config = kijabi_server::Config {
+        name: settings.node_name.clone(),
+        data_dir,
+        listen_client_urls: vec![layout::store_socket(data)],
+        listen_peer_urls: Vec::new(),
+        force_new_cluster: true,
+        ..store_args::config(&settings.plane()?.store_args)?
+    };
+    let started = tokio::time::timeout(START_MAX, Member::start(config)).await;
+    Ok(started.context("the store member did not start in time")??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::survey::{LogEnd, Member, Status};
+
+    #[test]
+    fn a_later_term_counts_for_more_than_a_longer_log() {
+        let members = [("m0", 4, 90), ("m1", 5, 70)].map(|(name, term, index)| Member {
+            name: name.into(),
+            log: Some(LogEnd { term, index }),
+            ..Member::default()
+        });
+        let survey = Survey { members: members.into(), ..Survey::default() };
+        let refusal = |own| check_alone(&survey, own, false).unwrap_err().to_string();
+        assert!(refusal("m0").contains("m1 has writes that this machine lacks"));
+        assert!(refusal("m1").contains("m0 (lag 1); stop kijabi on their machines"));
+    }
+
+    #[test]
+    fn only_a_member_that_is_alone_is_recovered() {
+        for (has_quorum, answers, may_be_healthy, refusal) in [
+            (false, &[true, false, false][..], false, None),
+            (false, &[][..], false, None),
+            (true, &[true][..], true, None),
+            (true, &[true][..], false, Some("nothing to recover")),
+            (true, &[false, true, true][..], false, Some("nothing to recover")),
+            (true, &[true, true, true][..], true, Some("m1 (lag 0), m2")),
+            (true, &[true, false, false][..], true, Some("have a quorum")),
+            (false, &[true, true, false, false, false][..], false, Some("m1 (lag 0);")),
+        ] {
+            let member = |(number, answers): (usize, &bool)| Member {
+                name: format!("m{number}"),
+                status: answers.then(Status::default),
+                ..Member::default()
+            };
+            let members = answers.iter().enumerate().map(member).collect();
+            let found = check_alone(
+                &Survey { has_quorum, members, ..Survey::default() },
+                "m0",
+                may_be_healthy,
+            );
+            let found = found.err().map(|error| error.to_string());
+            assert_eq!(found.is_some(), refusal.is_some(), "{answers:?}: {found:?}");
+            assert!(found.unwrap_or_default().contains(refusal.unwrap_or_default()), "{refusal:?}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `kijabi secrets-encrypt`: the key that Secrets are encrypted with in the store.
+//!
+//! An old key is dropped only when the store itself shows that nothing is encrypted with it.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail, ensure};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::core::v1::Secret;
+use kijabi_pki::Stage;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::{Api, Client};
+use serde_json::json;
+
+use super::Driver;
+use crate::cli::rotation::{SecretsEncrypt, Waiting};
+use crate::cluster::access::Access;
+use crate::cluster::rotation::Change;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::encryption::{self, NewKey};
+use crate::process::say;
+
+const PREFIX: &str = "/registry/secrets/";
+/// The first key after them.
+const END: &str = "/registry/secrets0";
+/// A Secret has up to 1 MiB.
+const STORE_PAGE: i64 = 32;
+const API_PAGE: u32 = 500;
+const WRITERS: usize = 8;
+const PLAIN: &str = "not encrypted";
+
+/// Runs one of the subcommands.
+pub(crate) async fn secrets_encrypt(command: SecretsEncrypt) -> anyhow::Result<()> {
+    match command {
+        SecretsEncrypt::Status(args) => status(&Driver::new(&args.data_dir, super::QUIET)?).await,
+        SecretsEncrypt::Enable(args) => rotate(&args, true).await,
+        SecretsEncrypt::RotateKeys(args) => rotate(&args, false).await,
+    }
+}
+
+async fn status(driver: &Driver) -> anyhow::Result<()> {
+    let active = encryption::active(&encryption::own_file(&driver.pki, &driver.settings)?)?;
+    let stage = match driver.load().await?.map(|record| (record.change, record.stage)) {
+        Some((Change::EncryptionKey(_), stage)) => {
+            format!("{stage:?}; `kijabi secrets-encrypt rotate-keys` completes it")
+        }
+        _ => "none in progress".to_owned(),
+    };
+    let state = if active.is_some() { "Enabled" } else { "Disabled" };
+    say(format_args!("Encryption Status: {state}\nCurrent Rotation Stage: {stage}"));
+    say(format_args!("Active Key: {}", active.as_deref().unwrap_or("none")));
+    for (key, count) in stored(driver).await? {
+        say(format_args!("{count:>8} Secrets  {key}"));
+    }
+    Ok(())
+}
+
+async fn rotate(args: &Waiting, enables: bool) -> anyhow::Result<()> {
+    let driver = Driver::new(&args.data.data_dir, args.timeout)?;
+    let file = encryption::own_file(&driver.pki, &driver.settings)?;
+    let key = match driver.wait(async || driver.load().await).await?.map(|record| record.change) {
+        Some(Change::Authorities(_)) => {
+            bail!("the CA is being rotated: `kijabi certs rotate-ca --finish` ends that")
+        }
+        Some(Change::EncryptionKey(key)) => {
+            say(format_args!("[rotate] going on with an earlier run"));
+            key
+        }
+        None => {
+            let is_on = encryption::active(&file)?.is_some();
+            if is_on && enables {
+                say(format_args!("Secrets are encrypted already"));
+                return Ok(());
+            }
+            ensure!(is_on || enables, "Secrets are not encrypted: kijabi secrets-encrypt enable");
+            let key = NewKey::plan(&file)?;
+            driver.begin(Change::EncryptionKey(key.clone())).await?;
+            key
+        }
+    };
+    driver.reach(Stage::Add, "reads with the new key").await?;
+    if driver.reach(Stage::Switch, "writes with the new key").await? {
+        let count = rewrite(&driver.client().await?).await?;
+        say(format_args!("[rotate] {count} Secrets were written anew"));
+        let mut left = stored(&driver).await?;
+        left.remove(&key.label());
+        ensure!(left.is_empty(), "Secrets are left with other keys: {left:?}; run this again");
+    }
+    driver.reach(Stage::Drop, "has dropped the old keys").await?;
+    driver.end().await?;
+    say(format_args!("All Secrets are encrypted with {}.", key.label()));
+    Ok(())
+}
+
+/// Changes nothing of each Secret, which writes it anew unless it has the first key.
+async fn rewrite(client: &Client) -> anyhow::Result<usize> {
+    let (mut params, mut count) = (ListParams::default().limit(API_PAGE), 0);
+    loop {
+        let page = Api::<Secret>::all(client.clone()).list_metadata(&params).await;
+        let page = page.context("cannot list the Secrets; run this again")?;
+        count += page.items.len();
+        let writes = page.items.into_iter().map(|secret| async move {
+            let namespace = secret.metadata.namespace.unwrap_or_default();
+            let name = secret.metadata.name.unwrap_or_default();
+            let (api, nothing) = (Api::<Secret>::namespaced(client.clone(), &namespace), json!({}));
+            match api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(nothing)).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+                written => written.map(drop).with_context(|| {
+                    format!("cannot write the Secret {namespace}/{name}; the old key stays")
+                }),
+            }
+        });
+        stream::iter(writes).buffer_unordered(WRITERS).try_collect::<()>().await?;
+        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => params = params.continue_token(&token),
+            None => return Ok(count),
+        }
+    }
+}
+
+/// How many Secrets in the store have which key.
+async fn stored(driver: &Driver) -> anyhow::Result<BTreeMap<String, usize>> {
+    let store = StoreClient::connect(&Access::of_machine(&driver.data)).await?;
+    let (mut from, mut counts) = (PREFIX.as_bytes().to_vec(), BTreeMap::new());
+    loop {
+        let page = store.range(from, END, STORE_PAGE).await.context("cannot read the store")?;
+        for pair in &page.kvs {
+            let key = encryption::label_of(&pair.value).unwrap_or_else(|| PLAIN.to_owned());
+            *counts.entry(key).or_default() += 1;
+        }
+        match page.kvs.last().filter(|_| page.more) {
+            Some(last) => from = [&last.key[..], &[0]].concat(),
+            None => return Ok(counts),
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A status report as text.
+
+use std::collections::BTreeSet;
+
+use super::{Floating, Report};
+use crate::cluster::survey::{Member, Survey};
+
+pub(super) fn text(report: &Report) -> String {
+    let mut lines = Vec::new();
+    let mut add = |head: &str, text: String| lines.push(format!("{head:<14}{text}"));
+    let machine = &report.machine;
+    let who = match (&machine.name, machine.address) {
+        (Some(name), Some(address)) => format!("{name} ({address}), {}", machine.role),
+        _ => "kijabi up".to_owned(),
+    };
+    let state = machine.pid.map_or("not running".to_owned(), |pid| format!("running as pid {pid}"));
+    add("Machine:", format!("{who}, kijabi {}, {state}", machine.version));
+    if let Some(store) = &report.store {
+        add("Store:", summary(store));
+        for member in &store.members {
+            add("", row(member, store.lag(member)));
+        }
+    }
+    for (index, server) in report.api_servers.iter().enumerate() {
+        let state = match (&server.version, server.ready) {
+            (version, true) => format!("ready      {}", version.as_deref().unwrap_or_default()),
+            (Some(version), false) => format!("not ready  {version}"),
+            (None, false) => "no answer".to_owned(),
+        };
+        let head = if index == 0 { "API servers:" } else { "" };
+        add(head, format!("{:<22} {state}", server.address.to_string()));
+    }
+    if let Some(Floating { server, holder }) = &report.floating_address {
+        let state = if server.ready { "ready" } else { "not ready" };
+        let holder = holder.as_ref().map(|name| format!("Lease of {name}")).unwrap_or_default();
+        add("Floating:", format!("{:<22} {state:<10} {holder}", server.address.to_string()));
+    }
+    let nodes = report.nodes.as_ref().map(|nodes| {
+        let ready = nodes.iter().filter(|node| node.ready).count();
+        let versions: BTreeSet<&str> = nodes.iter().map(|node| node.version.as_str()).collect();
+        let versions: Vec<&str> = versions.into_iter().collect();
+        format!("{ready} of {} ready  {}", nodes.len(), versions.join(" "))
+    });
+    let head = if report.store.is_some() { "Nodes:" } else { "This node:" };
+    add(head, nodes.unwrap_or_else(|| "unknown".to_owned()));
+    if let Some(first) = &report.certificate {
+        add("Certificates:", format!("the first expires {} ({})", first.expires, first.file));
+    }
+    if report.store.is_some() {
+        let last = report.last_backup.as_ref().map(|it| format!("{} ({})", it.time, it.location));
+        add("Last backup:", last.unwrap_or_else(|| "none known to this machine".to_owned()));
+    }
+    if let Some(rotation) = report.rotation {
+        add("Rotation:", rotation.to_owned());
+    }
+    add("Health:", if report.healthy { "healthy" } else { "NOT HEALTHY" }.to_owned());
+    lines.extend(report.problems.iter().map(|problem| format!("  - {problem}")));
+    lines.join("\n")
+}
+
+fn summary(store: &Survey) -> String {
+    let quorum = if store.has_quorum { "quorum" } else { "NO QUORUM" };
+    match store.voters() {
+        (_, 0) => "no member answers".to_owned(),
+        (up, all) => format!("{quorum}, {up} of {all} members answer, {} needed", all / 2 + 1),
+    }
+}
+
+fn row(member: &Member, lag: Option<u64>) -> String {
+    let name = if member.name.is_empty() { "(unstarted)" } else { &member.name };
+    let head = format!("{name:<12} {:<16} {:<26}", member.id, member.peer_urls.join(","));
+    let Some(lag) = lag else { return format!("{head} no answer") };
+    let Some(status) = &member.status else { return format!("{head} starting  lag {lag}") };
+    let role = match (status.is_leader, member.is_learner) {
+        (true, _) => "leader",
+        (_, true) => "learner",
+        _ => "follower",
+    };
+    let size = status.size_bytes as f64 / f64::from(1_u32 << 20);
+    let quota = match status.quota_bytes >> 20 {
+        0 => String::new(),
+        quota => format!(" of {quota}"),
+    };
+    format!("{head} {role:<8}  lag {lag}  {size:.1}{quota} MiB")
+}

@@ -1,0 +1,35 @@
+//! What every command needs of its process: the runtime, signals, logging and the terminal.
+
+pub(crate) mod component;
+pub(crate) mod logging;
+
+use anyhow::Context as _;
+use kijabi_common::tasks::Shutdown;
+
+/// Runs a command until it ends or a signal arrives. Running it again completes it.
+pub(crate) async fn interruptible(
+    signal: Shutdown,
+    command: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        ended = command => ended,
+        () = signal.wait() => anyhow::bail!("interrupted; run the same command again to continue"),
+    }
+}
+
+/// Asks a question on the terminal; an error unless the answer is yes.
+pub(crate) fn confirm(command: &str, warning: &str) -> anyhow::Result<()> {
+    say(format_args!("[{command}] {warning}"));
+    say(format_args!("[{command}] Are you sure you want to proceed? [y/N]: "));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("cannot read the answer")?;
+    anyhow::ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "aborted {command} operation");
+    Ok(())
+}
+
+/// A line for whoever runs the command. If nobody reads it, what was done still stands.
+pub(crate) fn say(line: std::fmt::Arguments<'_>) {
+    use std::io::Write as _;
+
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

@@ -1,0 +1,37 @@
+//! `kijabi store gateway` and `kijabi store grpc-proxy`; `etcd gateway` and `etcd grpc-proxy` when the
+//! binary is linked as `etcd`.
+//!
+//! Owns: exit codes and signals of a proxy. Must not know: what it does.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use kijabi_proxy::{Command, Stop};
+
+use super::store::print;
+use crate::process::component;
+
+/// Runs a proxy on its own arguments. `program` is what stands before them.
+pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
+    let command = match kijabi_proxy::parse(program, arguments) {
+        Ok(command) => command,
+        Err(Stop::Help(text)) => return print(&text),
+        Err(Stop::Wrong(text)) => {
+            eprintln!("{}", text.trim_end());
+            return ExitCode::from(1);
+        }
+    };
+    match run(command) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::from(1)
+        }
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    kijabi_server::logging::init(&command.logging())?;
+    let ready = || kijabi_server::notify::ready(std::env::var_os("NOTIFY_SOCKET").as_deref());
+    component::run(|shutdown| command.run(ready, shutdown))
+}
