@@ -13,11 +13,10 @@ use k8s_openapi::api::core::v1::Service;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use tokio::net::UdpSocket;
 
 use crate::command::{command, output};
 use crate::services::{Directory, has_node_addresses};
-use crate::{Error, Monitor};
+use crate::{Error, Monitor, arp};
 
 /// Between two looks at what has changed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -25,11 +24,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// Seconds for which the kernel has an address: some looks.
 const LIFETIME: &str = "150";
-/// How often neighbours are told of a new address, and the pause between.
-const TOLD: u32 = 3;
-const TOLD_EVERY: Duration = Duration::from_secs(1);
-/// The port for packets that nobody reads (RFC 863).
-const DISCARD: u16 = 9;
 
 /// The addresses of one node.
 #[derive(Debug)]
@@ -68,7 +62,7 @@ impl Balancers {
                     tracing::info!(addresses = ?new, "announcing load balancer addresses");
                     tokio::select! {
                         () = shutdown.wait() => return,
-                        () = tell(&new) => {}
+                        () = arp::announce(&new) => {}
                     }
                 }
                 Ok(_) => {}
@@ -153,20 +147,6 @@ fn addresses_in(text: &str) -> BTreeSet<Ipv4Addr> {
 
 async fn ip(arguments: &[&str]) -> Result<(), Error> {
     output("ip", arguments).await.map(drop)
-}
-
-/// Lets neighbours know where the addresses are now. Whoever looks for a neighbour says who he is
-/// himself, to all; so the node looks for some, from these addresses.
-pub(crate) async fn tell(addresses: &[Ipv4Addr]) {
-    for round in 0..TOLD {
-        for address in addresses {
-            let Ok(socket) = UdpSocket::bind((*address, 0)).await else { continue };
-            // Others each time: the kernel does not ask for those that it knows.
-            let near = u32::from(*address) ^ (1 + (round * 37) % 127);
-            let _ = socket.send_to(&[0], (Ipv4Addr::from(near), DISCARD)).await;
-        }
-        tokio::time::sleep(TOLD_EVERY).await;
-    }
 }
 
 #[cfg(test)]

@@ -1,43 +1,76 @@
 //! An address that one machine at a time has, beside those of load balancers.
 //!
-//! It is on the loopback device, and the kernel answers ARP for it on any other. It has a lifetime
-//! shorter than a Lease, so a holder whose process dies has lost it when the next one takes over.
+//! It is on the device of its subnet, so that the kernel answers ARP also with `arp_ignore=1`. Its
+//! lifetime ends before the holder's Lease, so a process that dies or hangs has lost it in time.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
+use rustix::io::Errno;
+use tokio::sync::watch;
 
-use crate::Error;
-use crate::balancers::tell;
 use crate::command::output;
+use crate::{arp, netlink};
 
-const LIFETIME_SECONDS: &str = "12";
+const LIFETIME: Duration = Duration::from_secs(13);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
+/// How late the kernel's timer removes an address.
+const TIMER_SLACK: Duration = Duration::from_millis(500);
+const LOOPBACK_INDEX: u32 = 1;
+
+const NEW_ADDRESS: u16 = 20;
+const CREATE_OR_REPLACE: u16 = 0x400 | 0x100;
+/// The start of an `ifaddrmsg`: IPv4, a /32, not permanent, global.
+const HEAD: [u8; 4] = [netlink::IPV4, 32, 0, 0];
+const LOCAL: u16 = 2;
+const LIFETIMES: u16 = 6;
 
 /// Answers for the address until `term`, and tells the neighbours so. The address then stays for 8 s
 /// at least, or until [`give_up`].
 pub async fn hold(address: Ipv4Addr, term: Shutdown) {
-    let keep = async {
-        let mut is_told = false;
-        loop {
-            let outcome = renew(address).await;
-            if let Err(error) = &outcome {
-                tracing::warn!(%address, %error, "cannot take the floating address");
-            }
-            let told = async {
-                if outcome.is_ok() && !is_told {
-                    tracing::info!(%address, "this machine has the floating address");
-                    tell(&[address]).await;
-                }
-            };
-            tokio::join!(told, tokio::time::sleep(RENEW_EVERY));
-            is_told = outcome.is_ok();
+    let (extend, expiry) = watch::channel(clock::now() + LIFETIME);
+    let extending = async {
+        while tokio::time::timeout(RENEW_EVERY, term.wait()).await.is_err() {
+            extend.send_replace(clock::now() + LIFETIME);
         }
     };
     tokio::select! {
-        () = term.wait() => {}
-        () = keep => {}
+        () = extending => {}
+        () = hold_until(address, expiry) => {}
+    }
+}
+
+/// Answers for the address while `expiry` is moved on. The kernel removes it before that time.
+pub async fn hold_until(address: Ipv4Addr, mut expiry: watch::Receiver<Instant>) {
+    loop {
+        let device = arp::device_for(address).map_or(LOOPBACK_INDEX, |device| device.index);
+        let first = renew(address, device, *expiry.borrow_and_update());
+        let announced = async {
+            if first.is_ok() {
+                tracing::info!(%address, "this machine has the floating address");
+                arp::announce(&[address]).await;
+            }
+            std::future::pending().await
+        };
+        let kept = async {
+            first?;
+            while expiry.changed().await.is_ok() {
+                renew(address, device, *expiry.borrow_and_update())?;
+            }
+            Ok::<(), Errno>(())
+        };
+        let ended = tokio::select! {
+            ended = announced => ended,
+            ended = kept => ended,
+        };
+        if let Err(error) = ended {
+            tracing::warn!(%address, %error, "cannot take the floating address");
+        }
+        if expiry.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -46,13 +79,25 @@ pub async fn hold(address: Ipv4Addr, term: Shutdown) {
 pub async fn give_up(address: Ipv4Addr) {
     // Some kernels cannot do this.
     let _ = output("ss", &["--kill", "--tcp", "--numeric", "src", &address.to_string()]).await;
+    let device = arp::device_for(address).map_or_else(|| "lo".to_owned(), |device| device.name);
     // If this fails, its lifetime ends it.
-    let _ = output("ip", &["address", "delete", &format!("{address}/32"), "dev", "lo"]).await;
+    let _ = output("ip", &["address", "delete", &format!("{address}/32"), "dev", &device]).await;
 }
 
-async fn renew(address: Ipv4Addr) -> Result<(), Error> {
-    let address = format!("{address}/32");
-    let what = ["address", "replace", &address, "dev", "lo", "scope", "global"];
-    let lifetime = ["valid_lft", LIFETIME_SECONDS, "preferred_lft", LIFETIME_SECONDS];
-    output("ip", &[&what[..], &lifetime].concat()).await.map(drop)
+/// By netlink, because the lifetime would begin late by the time that `ip` takes to start.
+fn renew(address: Ipv4Addr, device: u32, expiry: Instant) -> Result<(), Errno> {
+    let seconds = expiry.saturating_duration_since(clock::now() + TIMER_SLACK).as_secs() as u32;
+    if seconds == 0 {
+        return Err(Errno::TIMEDOUT);
+    }
+    let lifetimes = [seconds, seconds, 0, 0].map(u32::to_ne_bytes).concat();
+    let local = netlink::bytes_attribute(LOCAL, &address.octets());
+    let rest =
+        [&device.to_ne_bytes()[..], &local, &netlink::bytes_attribute(LIFETIMES, &lifetimes)];
+    netlink::change(NEW_ADDRESS, CREATE_OR_REPLACE, HEAD, &rest.concat())
+}
+
+/// Whether a netlink event sets the lifetime of such an address. A new one also brings a route.
+pub(crate) fn is_renewal((kind, body): (u16, &[u8])) -> bool {
+    kind == NEW_ADDRESS && body.starts_with(&HEAD)
 }

@@ -3,6 +3,7 @@
 //!
 //! What is put into the kernel stays there when the agent stops, because containers keep running.
 
+mod arp;
 mod attachments;
 pub mod balancers;
 pub mod bridge;

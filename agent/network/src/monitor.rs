@@ -14,7 +14,7 @@ use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, bind, recv, socket_with};
 use tokio::sync::watch;
 
-use crate::{Error, netlink, ruleset};
+use crate::{Error, floating, netlink, ruleset};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// A part counts as broken once it has failed for so long. Most failures end with the next attempt.
@@ -117,7 +117,8 @@ fn links_changed(events: &OwnedFd, buffer: &mut [u8]) -> bool {
     for _ in 0..READS_MAX {
         match recv(events, &mut *buffer, RecvFlags::empty()) {
             Ok((length, _)) => {
-                has_changed |= !netlink::messages(&buffer[..length]).all(is_of_a_pod);
+                has_changed |= !netlink::messages(&buffer[..length])
+                    .all(|event| is_of_a_pod(event) || floating::is_renewal(event));
             }
             // Events were lost.
             Err(Errno::NOBUFS) => has_changed = true,

@@ -1,7 +1,7 @@
-//! Netlink messages, as far as connection tracking and the checks of nftables need them.
+//! Netlink messages, for connection tracking, the checks of nftables and the floating address.
 //!
-//! These are a few read-only requests that are made several times a second, which is too often to
-//! start a program for. Changes go through `nft` and `ip`.
+//! These are a few requests that are made several times a second, which is too often to
+//! start a program for. Other changes go through `nft` and `ip`.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -19,6 +19,7 @@ pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 pub(crate) const REQUEST: u16 = 1;
 pub(crate) const DUMP: u16 = 0x300;
+const ACKNOWLEDGE: u16 = 4;
 const ERROR: u16 = 2;
 pub(crate) const DONE: u16 = 3;
 pub(crate) const HEADER_BYTES: usize = 16;
@@ -59,6 +60,25 @@ pub(crate) fn dump(
     }
 }
 
+/// Makes one change through rtnetlink, which has answered when the request is sent.
+pub(crate) fn change(
+    kind: u16,
+    flags: u16,
+    head: [u8; FAMILY_BYTES],
+    rest: &[u8],
+) -> Result<(), Errno> {
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let mut request = message(kind, REQUEST | ACKNOWLEDGE | flags, ANY_FAMILY, rest);
+    request[HEADER_BYTES..][..FAMILY_BYTES].copy_from_slice(&head);
+    send(&socket, &request, SendFlags::empty())?;
+    let mut answer = [0_u8; HEADER_BYTES + 4];
+    recv(&socket, &mut answer[..], RecvFlags::DONTWAIT)?;
+    match answer.last_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
+        0 => Ok(()),
+        code => Err(Errno::from_raw_os_error(-code)),
+    }
+}
+
 /// A message to netfilter.
 pub(crate) fn message(kind: u16, flags: u16, family: u8, attributes: &[u8]) -> Vec<u8> {
     let length = HEADER_BYTES + FAMILY_BYTES + attributes.len();
@@ -75,9 +95,12 @@ pub(crate) fn message(kind: u16, flags: u16, family: u8, attributes: &[u8]) -> V
 
 /// An attribute with a text.
 pub(crate) fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
-    let length = 4 + text.len() + 1;
-    let mut bytes =
-        [&(length as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), text.as_bytes()].concat();
+    bytes_attribute(kind, &[text.as_bytes(), &[0]].concat())
+}
+
+pub(crate) fn bytes_attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len();
+    let mut bytes = [&(length as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
     bytes.resize(length.next_multiple_of(4), 0);
     bytes
 }

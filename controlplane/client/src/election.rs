@@ -3,7 +3,10 @@
 //! Owns: when to take, renew and give up the Lease. Must not know: what the leader does. Expiry is
 //! measured from when *we* last saw the Lease change, never by the timestamps in it, since clocks
 //! differ between machines. For the same reason a holder counts its own time from when it *sent* a
-//! renewal: others may have seen it as early as that.
+//! renewal: others may have seen it as early as that. The duration may change with each renewal, but
+//! no write names an earlier end than the holder already counts on: its answer may be lost.
+
+mod pace;
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,9 +16,11 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 use kijabi_common::{panics, supervisor};
-use kube::api::{Api, PostParams};
+use kube::api::{Api, GetParams, PostParams};
 use kube::{Client, Resource as _};
 
+use self::pace::Latency;
+pub use self::pace::Pace;
 use crate::time::now_micro;
 
 /// How long a Lease nobody renewed stays its holder's.
@@ -29,9 +34,6 @@ pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
 const RELEASE_MAX: Duration = Duration::from_secs(3);
 /// The wait between two tries of that.
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
-/// How long after a renewal was sent the holder may act. What is left of [`LEASE_DURATION`] is for
-/// its work to stop.
-const TENURE: Duration = RETRY_PERIOD.saturating_add(RENEW_DEADLINE);
 
 /// Which Lease, and who we are.
 #[derive(Clone)]
@@ -58,12 +60,31 @@ enum Decision {
 /// How an attempt to hold the Lease ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
-    /// It is ours, by a write that was sent at this time.
-    Held(Instant),
+    /// It is ours.
+    Held(Grant),
     /// It is another's.
     Taken,
     /// It could not be told or written.
     Failed,
+}
+
+/// A successful write of the Lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Grant {
+    sent: Instant,
+    duration: Duration,
+}
+
+/// What a candidate keeps between attempts.
+#[derive(Debug, Default)]
+struct Candidate {
+    pace: Pace,
+    observed: Observation,
+    latency: Latency,
+    /// The Lease as the last attempt wrote it.
+    written: Option<Lease>,
+    /// Whether the last attempt found another holder.
+    is_waiting: bool,
 }
 
 /// The Lease as last seen, and when we saw it so.
@@ -113,18 +134,28 @@ impl Election {
     /// Waits for leadership and runs `lead` while it lasts, again and again, until `shutdown`.
     /// `lead` gets a shutdown that is triggered when the Lease is lost, and must end on it; at the
     /// latest when another may take the Lease it is dropped.
-    pub async fn run<F, Fut>(&self, shutdown: &Shutdown, mut lead: F)
+    pub async fn run<F, Fut>(&self, shutdown: &Shutdown, lead: F)
     where
         F: FnMut(Shutdown) -> Fut,
         Fut: Future<Output = ()>,
     {
-        let mut observed = Observation::default();
+        self.run_paced(Pace::default(), shutdown, lead).await;
+    }
+
+    /// The same with other timing.
+    pub async fn run_paced<F, Fut>(&self, pace: Pace, shutdown: &Shutdown, mut lead: F)
+    where
+        F: FnMut(Shutdown) -> Fut,
+        Fut: Future<Output = ()>,
+    {
+        let mut own = Candidate { pace, ..Candidate::default() };
         while !shutdown.is_triggered() {
             crate::metrics::leads(self.name, false);
-            let Attempt::Held(since) = self.attempt(&mut observed).await else {
-                pause(shutdown, jittered(RETRY_PERIOD)).await;
+            let Attempt::Held(grant) = self.attempt(&mut own, LEASE_DURATION).await else {
+                pause(shutdown, jittered(own.pace.retry())).await;
                 continue;
             };
+            own.latency.note(grant.sent.elapsed());
             tracing::info!(lease = self.name, identity = %self.identity, "became leader");
             crate::metrics::leads(self.name, true);
             let term = shutdown.child();
@@ -135,7 +166,7 @@ impl Election {
                     supervisor::fail(panic);
                 }
             });
-            self.lead_from(since, &mut observed, &term, leading).await;
+            self.lead_from(grant, &mut own, &term, leading).await;
             if shutdown.is_triggered() {
                 tracing::info!(lease = self.name, "no longer leader");
                 self.release().await;
@@ -148,18 +179,18 @@ impl Election {
     /// Runs `leading` until it ends or the Lease is lost. Afterwards nothing of it runs.
     async fn lead_from(
         &self,
-        since: Instant,
-        observed: &mut Observation,
+        grant: Grant,
+        own: &mut Candidate,
         term: &Shutdown,
         leading: impl Future<Output = ()>,
     ) {
         tokio::pin!(leading);
-        let held_since = tokio::select! {
-            held_since = self.keep(since, observed, term) => held_since,
+        let last = tokio::select! {
+            last = self.keep(grant, own, term) => last,
             () = &mut leading => return term.trigger(),
         };
         term.trigger();
-        if tokio::time::timeout_at(held_since + LEASE_DURATION, leading).await.is_err() {
+        if tokio::time::timeout_at(last.sent + last.duration, leading).await.is_err() {
             tracing::error!(
                 lease = self.name,
                 "the leader's tasks did not stop in time and were canceled"
@@ -167,42 +198,41 @@ impl Election {
         }
     }
 
-    /// Renews until the Lease is lost or `term` ends. The answer is when the last renewal was sent.
-    async fn keep(
-        &self,
-        mut since: Instant,
-        observed: &mut Observation,
-        term: &Shutdown,
-    ) -> Instant {
+    /// Renews until the Lease is lost or `term` ends. The answer is the last renewal.
+    async fn keep(&self, mut last: Grant, own: &mut Candidate, term: &Shutdown) -> Grant {
         loop {
-            // One deadline over all attempts, whatever any of them waits for.
-            let renewing = tokio::time::timeout_at(since + TENURE, self.renew(observed));
+            let due = own.pace.next_renewal(last.sent);
+            // One deadline over all attempts. The last fifth is for the holder's work to stop.
+            let deadline = last.sent + last.duration * 4 / 5;
             let renewed = tokio::select! {
-                renewed = renewing => renewed,
-                () = term.wait() => return since,
+                renewed = tokio::time::timeout_at(deadline, self.renew(own, due)) => renewed,
+                () = term.wait() => return last,
             };
+            own.latency.note(due.elapsed());
             match renewed {
-                Ok(Some(sent)) => since = sent,
-                Ok(None) | Err(_) => return since,
+                Ok(Some(grant)) => last = grant,
+                Ok(None) | Err(_) => return last,
             }
         }
     }
 
     /// Tries until a renewal succeeds; `None` if the Lease is another's.
-    async fn renew(&self, observed: &mut Observation) -> Option<Instant> {
+    async fn renew(&self, own: &mut Candidate, due: Instant) -> Option<Grant> {
+        tokio::time::sleep_until(due).await;
         loop {
-            tokio::time::sleep(RETRY_PERIOD).await;
-            match self.attempt(observed).await {
-                Attempt::Held(sent) => return Some(sent),
+            own.latency.note(due.elapsed());
+            let duration = own.pace.duration(&own.latency);
+            match self.attempt(own, duration).await {
+                Attempt::Held(grant) => return Some(grant),
                 Attempt::Taken => return None,
-                Attempt::Failed => {}
+                Attempt::Failed => tokio::time::sleep(own.pace.retry()).await,
             }
         }
     }
 
     /// One look and, if it is ours to take or renew, one write.
-    async fn attempt(&self, observed: &mut Observation) -> Attempt {
-        match tokio::time::timeout(RENEW_DEADLINE, self.try_attempt(observed)).await {
+    async fn attempt(&self, own: &mut Candidate, duration: Duration) -> Attempt {
+        match tokio::time::timeout(RENEW_DEADLINE, self.try_attempt(own, duration)).await {
             Ok(Ok(attempt)) => attempt,
             Err(_) => Attempt::Failed,
             Ok(Err(kube::Error::Api(status))) => {
@@ -220,13 +250,26 @@ impl Election {
         }
     }
 
-    async fn try_attempt(&self, observed: &mut Observation) -> kube::Result<Attempt> {
+    async fn try_attempt(&self, own: &mut Candidate, duration: Duration) -> kube::Result<Attempt> {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), self.namespace);
-        let lease = api.get_opt(self.name).await?;
+        // An outdated copy is safe, because the write names its version. The API server's cache also
+        // answers while the store elects a leader, so that time counts towards the expiry.
+        let lease = match (own.written.take(), std::mem::take(&mut own.is_waiting)) {
+            (Some(lease), _) if own.pace.is_quick() => Some(lease),
+            (_, true) if own.pace.is_quick() => {
+                Some(api.get_with(self.name, &GetParams::any()).await?)
+            }
+            _ => api.get_opt(self.name).await?,
+        };
         let spec = lease.as_ref().map(|lease| lease.spec.clone().unwrap_or_default());
         let sent = clock::now();
-        let written = match observed.decide(spec.as_ref(), &self.identity, sent) {
-            Decision::Wait => return Ok(Attempt::Taken),
+        let counted_on = own.pace.expiry.borrow().saturating_duration_since(sent);
+        let seconds = Some(duration.max(counted_on).as_millis().div_ceil(1_000) as i32);
+        let written = match own.observed.decide(spec.as_ref(), &self.identity, sent) {
+            Decision::Wait => {
+                own.is_waiting = true;
+                return Ok(Attempt::Taken);
+            }
             Decision::Create => {
                 let mut lease = Lease::default();
                 lease.meta_mut().name = Some(self.name.to_owned());
@@ -238,7 +281,11 @@ impl Election {
                 let mut lease = lease.unwrap_or_default();
                 let old = spec.unwrap_or_default();
                 lease.spec = Some(if decision == Decision::Renew {
-                    LeaseSpec { renew_time: Some(now_micro()), ..old }
+                    LeaseSpec {
+                        renew_time: Some(now_micro()),
+                        lease_duration_seconds: seconds,
+                        ..old
+                    }
                 } else {
                     let changes = old.lease_transitions.unwrap_or(0) + 1;
                     self.claim(old, changes)
@@ -246,8 +293,10 @@ impl Election {
                 api.replace(self.name, &PostParams::default(), &lease).await?
             }
         };
-        observed.seen = written.spec.map(|spec| (spec, clock::now()));
-        Ok(Attempt::Held(sent))
+        own.observed.seen = written.spec.clone().map(|spec| (spec, clock::now()));
+        own.written = Some(written);
+        own.pace.expiry.send_replace(sent + duration);
+        Ok(Attempt::Held(Grant { sent, duration }))
     }
 
     fn claim(&self, old: LeaseSpec, transitions: i32) -> LeaseSpec {

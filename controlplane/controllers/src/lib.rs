@@ -51,6 +51,7 @@ mod rootca;
 mod service;
 mod serviceaccount;
 mod statefulset;
+pub mod suspects;
 mod tainteviction;
 mod taints;
 mod template;
@@ -66,7 +67,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
-use kijabi_client::election::Election;
+use kijabi_client::election::{Election, Pace};
 use kijabi_client::events::{EventApi, Recorder};
 use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
@@ -169,6 +170,11 @@ impl Context {
 
 /// Runs the controllers until `shutdown`: waits to be leader, works while it is.
 pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    run_paced(options, Pace::default(), shutdown).await
+}
+
+/// The same with other timing of the leader election.
+pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }
@@ -184,7 +190,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
         name: "kube-controller-manager",
         identity: options.identity.clone(),
     };
-    election.run(&shutdown, |term| run_term(options.clone(), range, term)).await;
+    election.run_paced(pace, &shutdown, |term| run_term(options.clone(), range, term)).await;
     Ok(())
 }
 

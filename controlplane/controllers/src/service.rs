@@ -108,7 +108,7 @@ pub(crate) fn selector_index(service: &Service) -> Vec<String> {
 
 /// The Services that select `pod`. The index is walked like a trie, along the pod's labels only, so
 /// other Services cost nothing even if they share a label.
-fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Service>> {
+pub(crate) fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Service>> {
     let mut found = Vec::new();
     let root = format!("{} ", pod.metadata.namespace.as_deref().unwrap_or_default());
     if !services.has_index_prefix("selector", &root) {

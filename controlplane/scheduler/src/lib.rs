@@ -36,7 +36,7 @@ mod watched_pod;
 
 use std::sync::Arc;
 
-use kijabi_client::election::Election;
+use kijabi_client::election::{Election, Pace};
 pub use kijabi_client::node_selector as selector;
 use kijabi_common::tasks::Shutdown;
 
@@ -73,18 +73,24 @@ pub enum Error {
 
 /// Runs the scheduler until `shutdown`: waits to be leader, places pods while it is.
 pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
-    run_boxed(options, shutdown).await
+    run_paced(options, Pace::default(), shutdown).await
+}
+
+/// The same with other timing of the leader election.
+pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
+    run_boxed(options, pace, shutdown).await
 }
 
 /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
 fn run_boxed(
     options: Options,
+    pace: Pace,
     shutdown: Shutdown,
 ) -> futures::future::BoxFuture<'static, Result<(), Error>> {
-    Box::pin(run_here(options, shutdown))
+    Box::pin(run_here(options, pace, shutdown))
 }
 
-async fn run_here(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+async fn run_here(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
     if options.identity.is_empty() {
         return Err(Error::NoIdentity);
     }
@@ -105,6 +111,8 @@ async fn run_here(options: Options, shutdown: Shutdown) -> Result<(), Error> {
         name: lease.resource_name.leak(),
         identity: options.identity.clone(),
     };
-    election.run(&shutdown, |term| run::run_term(options.clone(), extenders.clone(), term)).await;
+    election
+        .run_paced(pace, &shutdown, |term| run::run_term(options.clone(), extenders.clone(), term))
+        .await;
     Ok(())
 }

@@ -14,6 +14,8 @@ use crate::machine::node_flags;
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
 
+/// By then a node that lives has renewed its Lease since it came under suspicion.
+pub(crate) const EVICTION_DELAY_MIN: Duration = Duration::from_secs(20);
 /// Range of all pods' addresses, unless somebody says otherwise.
 pub(crate) const POD_NETWORK_CIDR: &str = "172.16.0.0/16";
 pub(crate) const SERVICE_CIDR: &str = "10.96.0.0/16";
@@ -133,6 +135,9 @@ pub(crate) struct Init {
     /// nodes report every 10 s. 50s if not given.
     #[arg(long, value_parser = grace_period)]
     pub(crate) node_monitor_grace_period: Option<String>,
+    /// Replace the stateless pods of a machine that has not answered for so long; 20s at least.
+    #[arg(long, value_name = "DURATION", value_parser = eviction_delay)]
+    pub(crate) evict_stateless_after: Option<Duration>,
     /// Upload the control plane's certificates, so that more machines can join it.
     #[arg(long)]
     pub(crate) upload_certs: bool,
@@ -180,6 +185,13 @@ fn grace_period(text: &str) -> Result<String, String> {
     match crate::cli::duration(text)? {
         period if period > NODE_REPORTS_EVERY => Ok(text.to_owned()),
         _ => Err("nodes report every 10 s: give a longer time".to_owned()),
+    }
+}
+
+pub(crate) fn eviction_delay(text: &str) -> Result<Duration, String> {
+    match crate::cli::duration(text)? {
+        delay if delay >= EVICTION_DELAY_MIN => Ok(delay),
+        _ => Err("nodes report every 10 s: give 20s or more".to_owned()),
     }
 }
 

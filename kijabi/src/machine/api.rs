@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
 use kube::Client;
@@ -127,4 +128,22 @@ pub(crate) async fn until_done<T>(
             result => return result,
         }
     }
+}
+
+/// Where a Node's agent listens.
+pub(crate) fn agent_of(node: &Node) -> Option<SocketAddr> {
+    let status = node.status.as_ref()?;
+    let port = status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port;
+    let address = status.addresses.as_ref()?.iter().find(|one| one.type_ == "InternalIP")?;
+    Some(SocketAddr::new(address.address.parse().ok()?, port.try_into().ok()?))
+}
+
+/// When a node last renewed its Lease, by its own clock.
+pub(crate) async fn last_heartbeat(
+    client: &Client,
+    node: &str,
+) -> kube::Result<Option<jiff::Timestamp>> {
+    let lease =
+        kube::Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get_opt(node).await?;
+    Ok(lease.and_then(|lease| Some(lease.spec?.renew_time?.0)))
 }

@@ -15,6 +15,7 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_pki::Pki;
 use tokio::task::JoinSet;
 
+use super::failover::Paces;
 use super::{serving, up};
 use crate::machine::ingress::IngressPorts;
 use crate::process::component;
@@ -41,6 +42,7 @@ pub(crate) struct ControlPlaneClients<'a> {
     pub(crate) via: Option<SocketAddr>,
     /// This machine's name in leader elections.
     pub(crate) identity: String,
+    pub(crate) paces: Paces,
     pub(crate) cluster_cidr: String,
     pub(crate) node_monitor_grace_period: Duration,
     /// Where scheduler and controllers serve their metrics, if anywhere.
@@ -141,12 +143,12 @@ impl ControlPlaneClients<'_> {
             }
         }
         let client = component::client_for(Component::Scheduler, &scheduler, self.via).await?;
-        let options = (self.data.to_owned(), client, self.identity.clone());
-        roles.start(SCHEDULER, options, |(data, client, identity), stop| async move {
+        let options = (self.data.to_owned(), client, self.identity.clone(), self.paces.of_role());
+        roles.start(SCHEDULER, options, |(data, client, identity, pace), stop| async move {
             // Read at each start, so that a repaired file needs no restart of the machine.
             let config = component::scheduler_config_in(&data)?;
             let options = kijabi_scheduler::Options { client, identity, config };
-            anyhow::Ok(kijabi_scheduler::run(options, stop).await?)
+            anyhow::Ok(kijabi_scheduler::run_paced(options, pace, stop).await?)
         });
 
         let anonymous = component::anonymous_config(&manager, self.via).await?;
@@ -159,7 +161,9 @@ impl ControlPlaneClients<'_> {
             identity: self.identity.clone(),
             node_monitor_grace_period: self.node_monitor_grace_period,
         };
-        roles.start(CONTROLLERS, options, kijabi_controllers::run);
+        roles.start(CONTROLLERS, (options, self.paces.of_role()), |(options, pace), stop| {
+            kijabi_controllers::run_paced(options, pace, stop)
+        });
 
         let options = kijabi_ingress::Options {
             client: component::client_via(&kubeconfig(up::INGRESS_USER)?, self.via).await?,

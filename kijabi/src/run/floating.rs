@@ -1,21 +1,20 @@
 //! The API's floating address: of the machines whose own API server is ready, the one with a Lease
 //! has it.
 //!
-//! A machine that stops in order gives the Lease back first and answers on until the next one has the
-//! address. Both API servers work meanwhile, so it does not matter which one a client reaches.
+//! A machine that stops in order removes the address and then gives the Lease back. One that
+//! cannot renew it leaves the address to expire, so that connections survive if it gets it again.
 //!
 //! A full store refuses to renew the Lease, just when the operator needs the API to make room. The
 //! machine of the store's leader then stands in, until the Lease is written again.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use kijabi_client::election::{Election, LEASE_DURATION};
+use kijabi_client::election::{Election, Pace};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use kijabi_network::floating::{give_up, hold};
+use kijabi_network::floating::{give_up, hold_until};
 use kube::Api;
 
 use super::probe::{ANSWER_MAX, Health, Probe};
@@ -26,11 +25,7 @@ pub(crate) const LEASE: &str = "kijabi-floating-address";
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// Probes in a row that fail before the address is given up: a busy server misses some.
 const MISSES_MAX: u32 = 5;
-/// How long a machine that stops waits for a successor; candidates look every two seconds.
-const SUCCESSOR_WAIT: Duration = Duration::from_secs(4);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(200);
-/// The successor's time to take the address and to announce it.
-const OVERLAP: Duration = Duration::from_secs(1);
 /// How long a stand-in keeps the address without an answer from the quorum.
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 
@@ -43,45 +38,41 @@ pub(super) struct Options {
     pub(super) own: SocketAddr,
     pub(super) ca_pem: String,
     pub(super) store: Access,
+    pub(super) pace: Pace,
 }
 
 /// Takes part in the election until `stop`.
 pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> {
-    let Options { address, client, identity, own, ca_pem, store } = options;
+    let Options { address, client, identity, own, ca_pem, store, pace } = options;
     let store = StoreClient::connect(&store).await?;
     let probe = Probe::new(&ca_pem)?;
     let election = Election { client, namespace: "kube-system", name: LEASE, identity };
-    let hands_over = AtomicBool::new(false);
-    let lead = |term| {
-        let (stop, hands_over) = (&stop, &hands_over);
-        async move {
-            hold(address, term).await;
-            if stop.is_triggered() {
-                hands_over.store(true, Ordering::Relaxed);
-            } else {
-                give_up(address).await;
-            }
-        }
-    };
     while !stop.is_triggered() {
         if probe.look(own, ANSWER_MAX).await != Health::Ready {
             let _ = tokio::time::timeout(PROBE_EVERY, stop.wait()).await;
             continue;
         }
         let turn = stop.child();
+        let lead = |term: Shutdown| {
+            let (turn, expiry) = (&turn, pace.expiry());
+            async move {
+                tokio::select! {
+                    () = term.wait() => {}
+                    () = hold_until(address, expiry) => {}
+                }
+                if turn.is_triggered() {
+                    give_up(address).await;
+                }
+            }
+        };
+        let elected = election.run_paced(pace.clone(), &turn, lead);
         let watch = async {
             tokio::select! {
                 () = turn.wait() => {}
                 () = unready(&probe, own) => turn.trigger(),
             }
         };
-        tokio::join!(election.run(&turn, lead), watch, stand_in(address, &election, &store, &turn));
-    }
-    if hands_over.load(Ordering::Relaxed) {
-        if tokio::time::timeout(SUCCESSOR_WAIT, successor(&election)).await.is_ok() {
-            tokio::time::sleep(OVERLAP).await;
-        }
-        give_up(address).await;
+        tokio::join!(elected, watch, stand_in(address, &election, &store, &turn));
     }
     Ok(())
 }
@@ -95,17 +86,21 @@ async fn stand_in(address: Ipv4Addr, election: &Election, store: &StoreClient, t
             frozen = frozen_lease(&leases, store) => frozen,
         };
         tracing::warn!("the store is full: its leader takes the floating address");
+        let (extend, expiry) = tokio::sync::watch::channel(clock::now() + PROBE_EVERY * 2);
         let next_holder = async {
             loop {
                 tokio::time::sleep(SUCCESSOR_POLL).await;
+                let asked = clock::now();
                 let lease = read_as_leader(&leases, store, false).await?;
                 if lease != frozen {
                     return lease.spec?.holder_identity;
                 }
+                extend.send_replace(asked + CONFIRM_MAX);
             }
         };
         let next = tokio::select! {
-            () = hold(address, turn.clone()) => None,
+            () = turn.wait() => None,
+            () = hold_until(address, expiry) => None,
             next = next_holder => next,
         };
         if next.as_ref() != Some(&election.identity) {
@@ -123,7 +118,9 @@ async fn frozen_lease(leases: &Api<Lease>, store: &StoreClient) -> Lease {
         let lease = read_as_leader(leases, store, true).await;
         if lease != seen {
             (seen, since) = (lease, clock::now());
-        } else if let Some(lease) = lease.filter(|_| since.elapsed() >= LEASE_DURATION) {
+        } else if let Some(lease) =
+            lease.filter(|it| since.elapsed() >= duration(it).max(CONFIRM_MAX))
+        {
             return lease;
         }
     }
@@ -142,16 +139,9 @@ async fn read_as_leader(leases: &Api<Lease>, store: &StoreClient, if_full: bool)
     tokio::time::timeout(CONFIRM_MAX, read).await.ok()?
 }
 
-/// Resolves when another machine has the Lease.
-async fn successor(election: &Election) {
-    let leases: Api<Lease> = Api::namespaced(election.client.clone(), election.namespace);
-    loop {
-        let holder = leases.get(LEASE).await.ok().and_then(|lease| lease.spec?.holder_identity);
-        if holder.is_some_and(|holder| !holder.is_empty() && holder != election.identity) {
-            return;
-        }
-        tokio::time::sleep(SUCCESSOR_POLL).await;
-    }
+fn duration(lease: &Lease) -> Duration {
+    let seconds = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds);
+    Duration::from_secs(seconds.unwrap_or(0).unsigned_abs().into())
 }
 
 async fn unready(probe: &Probe, own: SocketAddr) {

@@ -22,10 +22,11 @@ use tokio::net::TcpListener;
 
 use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients, Roles};
-use super::{chores, fence, floating, keys, moved, restored, up};
+use super::{chores, failover, fence, floating, keys, moved, restored, up};
 use crate::backup::cluster::Keeper;
 use crate::cli;
 use crate::cli::machine as flags;
+use crate::cluster::access::Access;
 use crate::cluster::key_sync;
 use crate::machine::identity::NodeIdentity;
 use crate::machine::layout::{self, LAST_ERROR};
@@ -162,13 +163,6 @@ async fn with_store(
     let running = async {
         let admin =
             start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
-        if let Some(address) = settings.cluster.floating_address {
-            let (client, ca_pem) = (admin.clone(), pki.ca_pem().to_owned());
-            let identity = holder::name(data, &settings.node_name)?;
-            let store = crate::cluster::access::Access::of_machine(data);
-            let options = floating::Options { address, client, identity, own, ca_pem, store };
-            roles.start("floating-address", options, floating::run);
-        }
         tokio::select! {
             () = term.wait() => Ok(()),
             () = expiry::due(data) => Ok(()),
@@ -206,11 +200,13 @@ async fn start_control_plane_clients(
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = holder::name(data, &settings.node_name)?;
+    let paces = failover::Paces::default();
     let control_plane = ControlPlaneClients {
         data,
         pki,
         via: Some(address),
         identity: holder.clone(),
+        paces: paces.clone(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
         node_monitor_grace_period: grace_period(settings)?,
         metrics_address: Some(settings.node_ip),
@@ -224,6 +220,27 @@ async fn start_control_plane_clients(
     control_plane.start(roles).await?;
 
     let admin = component::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
+    if let Some(address) = settings.cluster.floating_address {
+        let options = floating::Options {
+            address,
+            client: admin.clone(),
+            identity: holder.clone(),
+            own: SocketAddr::new(settings.node_ip, settings.plane()?.bind_port),
+            ca_pem: pki.ca_pem().to_owned(),
+            store: Access::of_machine(data),
+            pace: paces.of_address(),
+        };
+        roles.start("floating-address", options, floating::run);
+    }
+    if failover::suits(settings.plane()?)? {
+        let options = failover::Options {
+            client: admin.clone(),
+            store: Access::of_machine(data),
+            node_name: settings.node_name.clone(),
+            paces,
+        };
+        roles.start("failure-detector", options, failover::run);
+    }
     if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
         let keeper = Keeper::new(schedule, data, &settings.node_name)
             .with_context(|| format!("backup in {}", Settings::path(data).display()))?;

@@ -4,6 +4,7 @@ pub(crate) mod balancer;
 mod chores;
 pub(crate) mod clients;
 pub(crate) mod down;
+pub(crate) mod failover;
 pub(crate) mod fence;
 pub(crate) mod floating;
 mod follow_servers;

@@ -122,18 +122,11 @@ async fn send_hints(admin: &Client, own: SocketAddr, to_all: bool) -> anyhow::Re
     let socket = UdpSocket::bind((own.ip(), 0)).await?;
     let hint = [HINT, &own.port().to_be_bytes()].concat();
     let lost = workers.items.into_iter().filter(|node| to_all || api::ready(node).is_err());
-    for worker in lost.filter_map(agent_of) {
+    for worker in lost.filter_map(|node| api::agent_of(&node)) {
         // One that cannot be reached gets the next.
         let _ = socket.send_to(&hint, worker).await;
     }
     Ok(())
-}
-
-fn agent_of(node: Node) -> Option<SocketAddr> {
-    let status = node.status?;
-    let port = u16::try_from(status.daemon_endpoints?.kubelet_endpoint?.port).ok()?;
-    let address = status.addresses?.into_iter().find(|one| one.type_ == "InternalIP")?.address;
-    Some(SocketAddr::new(address.parse().ok()?, port))
 }
 
 /// On a worker: takes the API server of a hint, if no other one is ready.

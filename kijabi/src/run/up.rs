@@ -144,6 +144,7 @@ async fn start_clients(
         pki,
         via: None,
         identity: node_name.to_owned(),
+        paces: super::failover::Paces::default(),
         cluster_cidr: args.cluster_cidr.clone(),
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
         // Simulated clusters run side by side, and would contend for the ports.

@@ -52,6 +52,8 @@ enum Way {
     Refused,
     /// Requests arrive, but so much later.
     Slow(Duration),
+    /// Requests arrive, and their answers are lost.
+    Deaf,
 }
 
 /// A client of a server that has nothing but `stored`, over `line`.
@@ -60,14 +62,19 @@ fn client(stored: &Stored, line: Line) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let stored = stored.clone();
         async move {
-            match line(clock::now() - start) {
-                Way::Open => {}
+            let way = line(clock::now() - start);
+            match way {
+                Way::Open | Way::Deaf => {}
                 Way::Refused => return Ok(answer(503, &json!({"code": 503, "message": "busy"}))),
                 Way::Slow(wait) => tokio::time::sleep(wait).await,
             }
             let method = request.method().clone();
             let body = request.into_body().collect_bytes().await?;
-            Ok::<_, kube::Error>(serve(&stored, &method, &body))
+            let served = serve(&stored, &method, &body);
+            if matches!(way, Way::Deaf) {
+                std::future::pending::<()>().await;
+            }
+            Ok::<_, kube::Error>(served)
         }
     });
     Client::new(service, "default")
@@ -114,6 +121,17 @@ fn candidate(
     shutdown: &Shutdown,
     stopping: Duration,
 ) -> JoinHandle<()> {
+    paced_candidate(Pace::default(), identity, client, terms, shutdown, stopping)
+}
+
+fn paced_candidate(
+    pace: Pace,
+    identity: &'static str,
+    client: Client,
+    terms: &Terms,
+    shutdown: &Shutdown,
+    stopping: Duration,
+) -> JoinHandle<()> {
     let identity_text = identity.to_owned();
     let election =
         Election { client, namespace: "kube-system", name: "test", identity: identity_text };
@@ -132,7 +150,7 @@ fn candidate(
                 tokio::time::sleep(stopping).await;
             }
         };
-        election.run(&shutdown, lead).await;
+        election.run_paced(pace, &shutdown, lead).await;
     })
 }
 
@@ -237,4 +255,44 @@ async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() 
     let leaders: Vec<_> = terms.lock().iter().map(|term| term.0).collect();
     assert_eq!(leaders, ["a", "a"]);
     shutdown.trigger();
+}
+
+/// The terms of five minutes, as seconds, when the first holder has this line and is slow to stop.
+async fn quick_terms(line: Line) -> Vec<(f64, Option<f64>)> {
+    let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
+    let (start, open): (_, Line) = (clock::now(), |_| Way::Open);
+    for (name, line) in [("a", line), ("b", open)] {
+        let pace =
+            Pace::new(Duration::from_secs(4), Duration::from_millis(500), Arc::new(true.into()));
+        paced_candidate(pace, name, client(&stored, line), &terms, &shutdown, LEASE_DURATION);
+        until_led(&terms, 1).await;
+    }
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    shutdown.trigger();
+    let seconds = |at: Instant| (at - start).as_secs_f64();
+    terms.lock().iter().map(|(_, from, to)| (seconds(*from), to.map(seconds))).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quick_lease_outlasts_slow_writes_and_is_short_again_afterwards() {
+    let terms = quick_terms(|since| match since.as_secs() {
+        20..40 => Way::Slow(Duration::from_millis(1_400)),
+        40..60 => Way::Slow(Duration::from_millis(2_800)),
+        200.. => Way::Refused,
+        _ => Way::Open,
+    })
+    .await;
+    let [(_, Some(ended)), (began, None)] = terms[..] else { panic!("{terms:?}") };
+    assert!(200.0 < ended && ended <= began && began < 205.0, "{terms:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_answer_while_the_lease_is_shortened_makes_no_second_holder() {
+    let first: Line = |since| if since.as_millis() < 400 { Way::Open } else { Way::Deaf };
+    let second: Line = |since| if since.as_millis() < 900 { Way::Open } else { Way::Deaf };
+    for line in [first, second] {
+        let terms = quick_terms(line).await;
+        let [(_, Some(ended)), (began, None)] = terms[..] else { panic!("{terms:?}") };
+        assert!(ended <= began, "{terms:?}");
+    }
 }

@@ -8,7 +8,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Endpoints, Service};
+use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
@@ -16,12 +16,13 @@ use kube::api::{Api, DeleteParams, PostParams};
 
 use self::plan::EndpointsWrite;
 use crate::worker::{Error, Reconcile, ignore_not_found};
-use crate::{Context, limits, service, worker};
+use crate::{Context, limits, service, suspects, worker};
 
 struct EndpointsController {
     client: Client,
     services: Arc<Cache<Service>>,
     pods: Arc<Cache<PodView>>,
+    nodes: Arc<Cache<Node>>,
     endpoints: Arc<Cache<Endpoints>>,
 }
 
@@ -32,10 +33,12 @@ pub(crate) fn start(context: &Context) {
     caches.of::<Service>().feed(&queue);
     caches.of::<Endpoints>().feed(&queue);
     service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
+    suspects::wake(&caches.of(), caches.of(), caches.of(), queue.clone());
     let controller = Arc::new(EndpointsController {
         client: context.client.clone(),
         services: caches.of::<Service>(),
         pods: caches.of::<PodView>(),
+        nodes: caches.of::<Node>(),
         endpoints: caches.of::<Endpoints>(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
@@ -52,6 +55,7 @@ impl Reconcile for EndpointsController {
         if let Some(service) = &service {
             pods = self.pods.in_namespace(&key.namespace);
             pods.retain(|pod| service::selects(service, pod));
+            suspects::discount(service, &mut pods, &self.nodes);
         }
         let api: Api<Endpoints> = Api::namespaced(self.client.clone(), &key.namespace);
         match plan::plan(service.as_deref(), &pods, present.as_deref()) {

@@ -20,7 +20,7 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use self::plan::SliceWrite;
 use crate::expectations::Expectations;
 use crate::worker::{Error, Reconcile, ignore_not_found};
-use crate::{Context, limits, service, worker};
+use crate::{Context, limits, service, suspects, worker};
 
 struct EndpointSlices {
     client: Client,
@@ -52,6 +52,7 @@ pub(crate) fn start(context: &Context) {
         to.add(key);
     });
     service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
+    suspects::wake(&caches.of(), caches.of(), caches.of(), queue.clone());
     wake_on_nodes(&caches.of::<Node>(), caches.of::<Service>(), queue.clone());
     let controller = Arc::new(EndpointSlices {
         client: context.client.clone(),
@@ -93,6 +94,7 @@ impl Reconcile for EndpointSlices {
         }
         let mut pods = self.pods.in_namespace(&key.namespace);
         pods.retain(|pod| service::selects(&service, pod));
+        suspects::discount(&service, &mut pods, &self.nodes);
         let present = self.slices.indexed("service", &key.to_string());
         let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
         let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
