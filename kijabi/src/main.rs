@@ -16,6 +16,7 @@ mod member;
 mod migrate;
 mod operate;
 mod process;
+mod program;
 mod run;
 mod setup;
 mod testing;

@@ -29,7 +29,7 @@ use crate::node::status::Facts;
 use crate::pod::{Known, NodeContext, Shared};
 use crate::runtime::cri::{Cri, socket_path};
 use crate::runtime::{Runtime, Version};
-use crate::server::{Bound, rotate_logs};
+use crate::server::{AdminHandler, Bound, rotate_logs};
 use crate::static_pods::{Mirrored, publish};
 use crate::stats::Stats;
 use crate::volume::Volumes;
@@ -44,6 +44,15 @@ const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
+    run_with_admin(config, None, shutdown).await
+}
+
+/// The same, with a handler for the administrator's requests to the node's server.
+pub async fn run_with_admin(
+    config: Config,
+    admin: Option<AdminHandler>,
+    shutdown: Shutdown,
+) -> Result<(), Error> {
     // With a hardened host's 077, pods that are not root could not use what the agent and containerd
     // create for them. Private files are given their modes explicitly.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -74,7 +83,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
         node = heartbeat.register() => node,
     };
     if let Some(server) = server {
-        let serving = server.serve(shared.clone(), shutdown.clone());
+        let serving = server.with_admin(admin).serve(shared.clone(), shutdown.clone());
         tasks::spawn("node-server", serving);
     }
     keep_room(&shared, &paths, &shutdown);

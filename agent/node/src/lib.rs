@@ -55,7 +55,7 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Taint;
 
-pub use agent::run;
+pub use agent::{run, run_with_admin};
 pub use cgroups::missing_controllers;
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;

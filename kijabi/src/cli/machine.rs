@@ -94,6 +94,9 @@ pub(crate) struct Machine {
     #[arg(long, default_value_t = 5, requires = "backup_dir",
         value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) backup_keep: u32,
+    /// Do not let `kijabi upgrade` replace this machine's program.
+    #[arg(long)]
+    pub(crate) no_remote_upgrade: bool,
     /// Run the checks and print the machine's settings, but change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -17,6 +17,7 @@ pub(crate) mod rotation;
 mod security;
 pub(crate) mod serving;
 pub(crate) mod testing;
+pub(crate) mod upgrade;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -86,6 +87,14 @@ pub(crate) enum Command {
     Recover(machine::Recover),
     /// Remove a machine that is lost for good: its store member and its Node.
     Remove(machine::Remove),
+    /// Upgrade all machines of the cluster, one at a time; pods keep running.
+    Upgrade(upgrade::Upgrade),
+    /// Watch the first start of a new program; `upgrade` runs this.
+    #[command(hide = true)]
+    UpgradeGuard(upgrade::Guard),
+    /// Print the versions of Kijabi and Kubernetes as JSON; `upgrade` runs this.
+    #[command(hide = true)]
+    ProgramVersions,
     /// Manage bootstrap tokens.
     #[command(subcommand)]
     Token(machine::Token),

@@ -94,7 +94,7 @@ mod tests {
     /// The names of all commands, as their pages are called.
     fn names(command: &Command, above: &str, found: &mut BTreeSet<String>) {
         let name = format!("{above}{}", command.get_name());
-        for below in command.get_subcommands() {
+        for below in command.get_subcommands().filter(|it| !it.is_hide_set()) {
             names(below, &format!("{name}-"), found);
         }
         found.insert(name);

@@ -16,7 +16,7 @@ use crate::machine::layout;
 use crate::process::{component, logging};
 use crate::run::clients::{self, alone};
 use crate::run::{down, serving, up};
-use crate::{backup, cli, container_image, demo, operate, process, setup, testing};
+use crate::{backup, cli, container_image, demo, operate, process, program, setup, testing};
 
 /// Runs what the command line asks for.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
@@ -51,6 +51,11 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Doctor(args) => component::run(|stop| operate::doctor(args, stop)),
         Command::Recover(args) => component::run(|_| operate::recover(args)),
         Command::Remove(args) => component::run(|_| operate::remove(args)),
+        Command::Upgrade(args) => {
+            component::run(|stop| process::interruptible(stop, operate::upgrade(args)))
+        }
+        Command::UpgradeGuard(args) => component::run(|_| program::guard::run(args)),
+        Command::ProgramVersions => program::Versions::print(),
         Command::Token(args) => component::run(|_| setup::token(args)),
         Command::Certs(args) => {
             component::run(|stop| process::interruptible(stop, operate::certs(args)))

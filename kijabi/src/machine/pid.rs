@@ -45,6 +45,11 @@ fn as_cluster(pid: i32) -> Option<Pid> {
 /// Stops the process that runs this folder's cluster, if there is one; pods stay.
 pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
     let Some(pid) = running(data) else { return Ok(()) };
+    stop(pid).await
+}
+
+/// Asks a process to stop, and kills it if it does not.
+pub(crate) async fn stop(pid: Pid) -> anyhow::Result<()> {
     let _ = rustix::process::kill_process(pid, Signal::TERM);
     if !ends_in_time(pid).await {
         tracing::warn!("the cluster did not stop in time and is killed");

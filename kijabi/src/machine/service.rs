@@ -17,10 +17,10 @@ const TEMPLATE: &str = include_str!("../../../packaging/kijabi.service");
 
 /// Starts the machine of `data`, now and, with systemd, after each reboot.
 pub(crate) fn start(data: &Path, detached: bool) -> anyhow::Result<()> {
-    if detached || !has_systemd() {
-        return start_detached(data);
-    }
     let own = std::env::current_exe().context("this program's own path")?;
+    if detached || !has_systemd() {
+        return start_detached(data, &own);
+    }
     let path = Path::new(LOCAL).join(UNIT);
     place(&unit(&own, data), &path, &Path::new(PACKAGED).join(UNIT))
         .with_context(|| format!("cannot write {}", path.display()))?;
@@ -43,7 +43,12 @@ pub(crate) async fn stop(data: &Path) -> anyhow::Result<()> {
 
 /// Starts a stopped machine the way it was set up.
 pub(crate) fn resume(data: &Path) -> anyhow::Result<()> {
-    if has_unit(data) { systemctl(&["start", UNIT]) } else { start_detached(data) }
+    resume_with(data, &std::env::current_exe().context("this program's own path")?)
+}
+
+/// The same with this program, where no unit names one.
+pub(crate) fn resume_with(data: &Path, program: &Path) -> anyhow::Result<()> {
+    if has_unit(data) { systemctl(&["start", UNIT]) } else { start_detached(data, program) }
 }
 
 /// Whether systemd's unit runs the machine of this data directory.
@@ -111,14 +116,13 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start_detached(data: &Path) -> anyhow::Result<()> {
+fn start_detached(data: &Path, program: &Path) -> anyhow::Result<()> {
     let path = log(data);
     let log = File::options().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
-    let own = std::env::current_exe().context("this program's own path")?;
     // A session of its own, so that closing the terminal does not end it.
     let mut command = Command::new("setsid");
-    command.arg("--fork").arg(own).arg("run").arg("--data-dir").arg(data);
+    command.arg("--fork").arg(program).arg("run").arg("--data-dir").arg(data);
     let errors = log.try_clone().context("the log's handle")?;
     command.stdin(Stdio::null()).stdout(log).stderr(errors).current_dir("/");
     let status = command.status().context("cannot run setsid (package util-linux)")?;

@@ -33,6 +33,9 @@ pub(crate) struct Settings {
     /// Whether a worker that loses that one may also move to another interface.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follow_node_ip: bool,
+    /// Whether `kijabi upgrade` has to leave this machine out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) no_remote_upgrade: bool,
     /// Labels that the node gives itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) node_labels: BTreeMap<String, String>,
@@ -152,6 +155,7 @@ impl Settings {
             node_name,
             node_ip,
             follow_node_ip: false,
+            no_remote_upgrade: false,
             node_labels: BTreeMap::new(),
             node_taints: Vec::new(),
             kubelet_port: 10250,

@@ -6,9 +6,11 @@ pub(crate) mod recover;
 pub(crate) mod remove;
 pub(crate) mod rotation;
 pub(crate) mod status;
+mod upgrade;
 
 pub(crate) use certs::certs;
 pub(crate) use doctor::doctor;
 pub(crate) use recover::recover;
 pub(crate) use remove::remove;
 pub(crate) use status::status;
+pub(crate) use upgrade::upgrade;

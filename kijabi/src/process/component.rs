@@ -83,7 +83,10 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
 }
 
 /// Client settings from the text of a kubeconfig; `server` replaces the address in it.
-async fn config(kubeconfig: &str, server: Option<SocketAddr>) -> anyhow::Result<kube::Config> {
+pub(crate) async fn config(
+    kubeconfig: &str,
+    server: Option<SocketAddr>,
+) -> anyhow::Result<kube::Config> {
     let parsed = Kubeconfig::from_yaml(kubeconfig)
         .map_err(|error| kijabi_inspect::without_content(error.into()))
         .context("the kubeconfig cannot be read")?;

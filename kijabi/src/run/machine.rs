@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kijabi_agent::server::AdminHandler;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
@@ -34,9 +35,17 @@ use crate::machine::servers::Servers;
 use crate::machine::settings::{ControlPlane, Settings};
 use crate::machine::{address, encryption, expiry, holder, store_args, stored, vitals};
 use crate::process::{component, logging};
+use crate::program::receiver;
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
+
+/// What stays while the roles start anew.
+struct Lasting {
+    /// Clients of the API wait in its queue meanwhile.
+    local: Arc<TcpListener>,
+    upgrades: AdminHandler,
+}
 
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
@@ -48,19 +57,20 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
         .context("cannot write the pid file")?;
     let _ = std::fs::remove_file(data.join(LAST_ERROR));
     logging::copy_for_kubectl(&data.join(layout::AGENT_FOLDER));
-    // It stays while the roles start anew: clients wait in its queue.
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
+    let leave = shutdown.child();
+    let lasting = Lasting { local, upgrades: receiver::handler(&data, leave.clone()) };
     let ended = loop {
         if let Err(error) = address::settle(&data, &mut settings) {
             break Err(error);
         }
-        let term = shutdown.child();
+        let term = leave.child();
         let ended = match &settings.control_plane {
-            Some(plane) => control_plane(&settings, plane, &data, &local, &term).await,
-            None => worker(&settings, &data, &local, &term).await,
+            Some(plane) => control_plane(&settings, plane, &data, &lasting, &term).await,
+            None => worker(&settings, &data, &lasting, &term).await,
         };
         term.trigger();
-        if ended.is_err() || shutdown.is_triggered() {
+        if ended.is_err() || leave.is_triggered() {
             break ended;
         }
         tracing::info!("restarting the roles for a new certificate, key, address or Node");
@@ -71,6 +81,9 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     }
     let _ = std::fs::remove_file(&pid_file);
     drop(lock);
+    if leave.is_triggered() && !shutdown.is_triggered() {
+        return receiver::execute_staged(&data);
+    }
     ended
 }
 
@@ -79,7 +92,7 @@ async fn control_plane(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
     let pki = data.join(layout::PKI_FOLDER);
@@ -112,7 +125,7 @@ async fn control_plane(
             ended = &mut store_ended => return ended,
             fit = may_serve(data, settings) => fit?,
         }
-        with_store(settings, plane, data, local, term, store_ended).await
+        with_store(settings, plane, data, lasting, term, store_ended).await
     };
     let ended = tokio::select! {
         ended = serving => ended,
@@ -138,7 +151,7 @@ async fn with_store(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
     store_ended: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
@@ -148,7 +161,8 @@ async fn with_store(
         &data.join(layout::ADMIN_KUBECONFIG),
         settings.admin_kubeconfig(&pki)?.as_bytes(),
     )?;
-    let via_local = pki.admin_kubeconfig_via(local.local_addr().context("a bound socket")?)?;
+    let via_local =
+        pki.admin_kubeconfig_via(lasting.local.local_addr().context("a bound socket")?)?;
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
     let (clients, serving) = (term.child(), Serving::default());
@@ -158,11 +172,12 @@ async fn with_store(
     let known = servers.known(&settings.api_servers);
     let others = known.iter().copied().filter(|server| *server != own).collect();
     chores::check_skew(others, pki.ca_pem().to_owned(), true, &clients);
-    let balancer = Balancer::start(Arc::clone(local), known, pki.ca_pem(), &serving.0)?;
+    let balancer = Balancer::start(lasting.local.clone(), known, pki.ca_pem(), &serving.0)?;
     let via = (balancer, servers);
     let running = async {
         let admin =
-            start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
+            start_control_plane_clients(settings, data, &pki, via, lasting, &clients, &mut roles)
+                .await?;
         tokio::select! {
             () = term.wait() => Ok(()),
             () = expiry::due(data) => Ok(()),
@@ -191,6 +206,7 @@ async fn start_control_plane_clients(
     data: &Path,
     pki: &Pki,
     (balancer, servers): (Balancer, Servers),
+    lasting: &Lasting,
     stop: &Shutdown,
     roles: &mut Roles,
 ) -> anyhow::Result<kube::Client> {
@@ -258,7 +274,7 @@ async fn start_control_plane_clients(
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
     chores::follow_certificates(data, stop);
-    start_agent(settings, data, node, &files, roles)?;
+    start_agent(settings, data, node, &files, lasting, roles)?;
     Ok(admin)
 }
 
@@ -273,7 +289,7 @@ fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
 async fn worker(
     settings: &Settings,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
     stored::check_worker(data)?;
@@ -283,7 +299,7 @@ async fn worker(
     let known = servers.known(&settings.api_servers);
     let (stop, serving) = (term.child(), Serving::default());
     chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
-    let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
+    let balancer = Balancer::start(lasting.local.clone(), known, &ca_pem, &serving.0)?;
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
@@ -295,7 +311,7 @@ async fn worker(
     chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
     chores::follow_certificates(data, &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
-    start_agent(settings, data, node.clone(), &files, &mut roles)?;
+    start_agent(settings, data, node.clone(), &files, lasting, &mut roles)?;
     let ended = tokio::select! {
         () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
         never = hints => match never {},
@@ -314,6 +330,7 @@ fn start_agent(
     data: &Path,
     client: kube::Client,
     files: &NodeIdentity,
+    lasting: &Lasting,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
     let folder = data.join(layout::AGENT_FOLDER);
@@ -339,7 +356,9 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    roles.start(clients::AGENT, config, kijabi_agent::run);
+    roles.start(clients::AGENT, (config, lasting.upgrades.clone()), |(config, upgrades), stop| {
+        kijabi_agent::run_with_admin(config, Some(upgrades), stop)
+    });
     Ok(())
 }
 

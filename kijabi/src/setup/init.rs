@@ -247,6 +247,7 @@ pub(crate) fn machine_settings(
     settings.node_labels = machine.node_label.iter().cloned().collect();
     settings.node_taints.clone_from(&machine.node_taint);
     settings.taints()?;
+    settings.no_remote_upgrade = machine.no_remote_upgrade;
     settings.kubelet_port = machine.kubelet_port;
     settings.local_api_port = machine.local_api_port;
     settings.cni = machine.plugins.cni();

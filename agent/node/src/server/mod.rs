@@ -5,6 +5,7 @@
 //! certificate of another CA already fails in the handshake.
 // Differs from Kubernetes: connections and streams are bounded, with a share for each source and namespace.
 
+mod admin;
 mod auth;
 mod figures;
 mod introspection;
@@ -34,6 +35,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
+pub use self::admin::AdminHandler;
 use self::auth::Auth;
 pub(crate) use self::rotation::rotate_logs;
 use self::slots::{Connection, Slots};
@@ -60,6 +62,7 @@ pub struct Bound {
     acceptor: tokio_rustls::TlsAcceptor,
     address: SocketAddr,
     api: Option<kube::Client>,
+    admin: Option<AdminHandler>,
 }
 
 impl Bound {
@@ -69,12 +72,16 @@ impl Bound {
         let failed = |error: std::io::Error| Error::Server(format!("{}: {error}", config.bind));
         let listener = TcpListener::bind(config.bind).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, acceptor, address, api: None })
+        Ok(Self { listener, acceptor, address, api: None, admin: None })
     }
 
     /// Has the API server behind `client` authenticate tokens and authorize requests.
     pub fn delegating(self, client: kube::Client) -> Self {
         Self { api: Some(client), ..self }
+    }
+
+    pub(crate) fn with_admin(self, admin: Option<AdminHandler>) -> Self {
+        Self { admin, ..self }
     }
 
     /// Where it listens.
@@ -101,15 +108,15 @@ impl Bound {
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
             let connection = slots.accept(peer.ip());
-            let evicted = connection.evicted.clone();
+            let (evicted, admin) = (connection.evicted.clone(), self.admin.clone());
             let serving = async move {
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;
                 let Ok(Ok(stream)) = handshake else { return };
                 let client = tls::client(stream.get_ref().1);
                 converse(stream, move |request| {
                     let (shared, auth, client) = (shared.clone(), auth.clone(), client.clone());
-                    let connection = connection.clone();
-                    async move { admit(&shared, &auth, client, &connection, request).await }
+                    let (connection, admin) = (connection.clone(), admin.clone());
+                    async move { admit(&shared, &auth, admin, client, &connection, request).await }
                 })
                 .await;
             };
@@ -151,6 +158,7 @@ where
 async fn admit(
     shared: &Arc<Shared>,
     auth: &Auth,
+    admin: Option<AdminHandler>,
     client: Option<UserInfo>,
     connection: &Connection,
     mut request: Request<Incoming>,
@@ -159,12 +167,15 @@ async fn admit(
     let parts: Vec<&str> = path.trim_start_matches('/').trim_end_matches('/').split('/').collect();
     let endpoint = parts.first().copied().unwrap_or_default();
     if let Err((status, message)) =
-        auth.check(client, request.headers(), request.method(), endpoint).await
+        auth.check(client.clone(), request.headers(), request.method(), endpoint).await
     {
         return text(status, message);
     }
     if !connection.authorize() {
         return text(StatusCode::TOO_MANY_REQUESTS, "too many connections from this address");
+    }
+    if let Some(handler) = admin.filter(|_| endpoint == "kijabi") {
+        return admin::answer(&handler, client, request).await;
     }
     let ["containerLogs" | "exec" | "attach" | "portForward", namespace, ..] = parts.as_slice()
     else {

@@ -68,7 +68,11 @@ pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
 
 /// Saves the cluster of the machine with this data folder. `given` comes before what the machine's
 /// settings say of its store for backups.
-async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<FileStatus> {
+pub(crate) async fn save(
+    data: &Path,
+    to: &Location,
+    given: &Variables,
+) -> anyhow::Result<FileStatus> {
     let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
     let prepared = tasks::blocking(move || {
         let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;

@@ -1,0 +1,64 @@
+//! One machine as `kijabi upgrade` reaches it: at its node's server, as the administrator.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use k8s_openapi::api::core::v1::Node;
+use kube::{Client, ResourceExt as _};
+use serde::de::DeserializeOwned;
+
+use crate::machine::{api, layout};
+use crate::process::component;
+use crate::program::{PATH, State};
+
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+const UPLOAD_MAX: Duration = Duration::from_secs(1_800);
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+pub(super) struct Remote {
+    pub(super) name: String,
+    config: kube::Config,
+}
+
+impl Remote {
+    pub(super) async fn new(data: &Path, node: &Node) -> anyhow::Result<Self> {
+        let address = api::agent_of(node).context("its Node has no address")?;
+        let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
+        let mut config = component::config(&kubeconfig, Some(address)).await?;
+        config.tls_server_name = Some(node.name_any());
+        config.connect_timeout = Some(Duration::from_secs(5));
+        Ok(Self { name: node.name_any(), config })
+    }
+
+    pub(super) async fn state(&self) -> anyhow::Result<State> {
+        self.call(Method::GET, Vec::new()).await
+    }
+
+    /// The error is a `kube::Error` if no answer has arrived.
+    pub(super) async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        body: Vec<u8>,
+    ) -> anyhow::Result<T> {
+        let patience = if method == Method::PUT { UPLOAD_MAX } else { ANSWER_MAX };
+        let request = http::Request::builder().method(method).uri(PATH).body(body.into())?;
+        let answer = async {
+            let (head, body) =
+                Client::try_from(self.config.clone())?.send(request).await?.into_parts();
+            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+            anyhow::Ok((head.status, body.map_err(kube::Error::Service)?.to_bytes()))
+        };
+        match tokio::time::timeout(patience, answer).await.context("no answer")?? {
+            (StatusCode::OK, text) => Ok(serde_json::from_slice(&text)?),
+            (StatusCode::NOT_FOUND, _) => {
+                bail!("it runs a kubelet, `kijabi agent` or a release without `kijabi upgrade`")
+            }
+            (_, text) => {
+                bail!("{}", String::from_utf8_lossy(&text).trim().replace(char::is_control, " "))
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The process that watches a new program's first start, and installs it or starts the old one again.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kijabi_common::clock;
+use kube::Api;
+use rustix::process::Pid;
+use tokio::io::AsyncReadExt as _;
+
+use super::FAILURE;
+use super::install::Installation;
+use crate::cli::upgrade::Guard;
+use crate::machine::identity::NodeIdentity;
+use crate::machine::settings::Settings;
+use crate::machine::{api, layout, pid, service};
+use crate::process::say;
+
+const POLL: Duration = Duration::from_millis(500);
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long the new program has to work.
+const STEADY: Duration = Duration::from_secs(5);
+
+/// Starts the guard of this process. It keeps `lock` as its standard input until it ends.
+pub(super) async fn start(data: &Path, lock: File, timeout: Duration) -> anyhow::Result<()> {
+    let (own, mut command) = (std::process::id(), tokio::process::Command::new("setsid"));
+    command.args(["--fork", &format!("/proc/{own}/exe"), "upgrade-guard", &own.to_string()]);
+    command.arg(timeout.as_secs().to_string()).arg("--data-dir").arg(data);
+    let mut child =
+        command.stdin(lock).stdout(Stdio::piped()).spawn().context("cannot run setsid")?;
+    child.wait().await?;
+    child.stdout.context("a pipe")?.read_u8().await.map(drop).context("the guard did not start")
+}
+
+/// Runs the guard.
+pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
+    let place = Installation::find(&data)?;
+    ensure!(place.staged().exists(), "nothing is staged");
+    say(format_args!("watching"));
+    let is_package = place.package().exists();
+    let outcome = watch(&args, &settings, &place).await.and_then(|()| place.commit());
+    if let Err(error) = &outcome {
+        // The log has it, too.
+        let _ = std::fs::write(data.join(FAILURE), format!("{error:#}"));
+    }
+    if outcome.is_err() || is_package {
+        if let Some(process) = Pid::from_raw(args.pid).filter(|_| executable(&args).is_ok()) {
+            pid::stop(process).await?;
+        }
+        service::resume_with(&data, &place.program)?;
+    }
+    place.discard()?;
+    outcome
+}
+
+fn executable(args: &Guard) -> std::io::Result<std::path::PathBuf> {
+    std::fs::read_link(format!("/proc/{}/exe", args.pid))
+}
+
+async fn watch(args: &Guard, settings: &Settings, place: &Installation) -> anyhow::Result<()> {
+    let (data, start) = (&args.data.data_dir, clock::now());
+    let (mut began, mut failed) = (kijabi_client::time::now(), start);
+    loop {
+        tokio::time::sleep(POLL).await;
+        let runs = executable(args).map_err(|_| {
+            let why = std::fs::read_to_string(data.join(layout::LAST_ERROR));
+            anyhow!("the new program has exited: {}", why.as_deref().unwrap_or("see the log"))
+        })?;
+        let looked = if runs == place.staged() {
+            let looked = tokio::time::timeout(ANSWER_MAX, works(data, settings, began)).await;
+            looked.context("no answer").flatten()
+        } else {
+            began = kijabi_client::time::now();
+            Err(anyhow!("the old one has not stopped"))
+        };
+        match looked {
+            Ok(()) if failed.elapsed() >= STEADY => return Ok(()),
+            Ok(()) => {}
+            Err(error) if start.elapsed().as_secs() >= args.seconds => {
+                return Err(error.context("the new program was not ready in time"));
+            }
+            Err(_) => failed = clock::now(),
+        }
+    }
+}
+
+async fn works(data: &Path, settings: &Settings, since: jiff::Timestamp) -> anyhow::Result<()> {
+    let client = match settings.control_plane {
+        Some(_) => api::client(data).await?,
+        None => NodeIdentity::new(data).client(([127, 0, 0, 1], settings.local_api_port).into())?,
+    };
+    api::is_ready(&client).await?;
+    let renewed = api::last_heartbeat(&client, &settings.node_name).await?;
+    ensure!(renewed > Some(since), "the node has not renewed its Lease");
+    api::ready(&Api::<Node>::all(client).get(&settings.node_name).await?)
+}

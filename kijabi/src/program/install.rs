@@ -1,0 +1,88 @@
+//! Where the program is installed, whose file that is, and how a staged one takes its place.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use super::file;
+
+pub(crate) const DPKG: &str = "dpkg";
+/// Package managers, and how each is asked whether it owns a file.
+const MANAGERS: [(&str, &[&str]); 4] =
+    [(DPKG, &["--search"]), ("rpm", &["-qf"]), ("pacman", &["-Qo"]), ("apk", &["info", "-W"])];
+const STAGING: &str = ".kijabi-upgrade-";
+
+/// The installed program, and a directory beside it: the data directory may be mounted `noexec`.
+#[derive(Clone, Debug)]
+pub(super) struct Installation {
+    pub(super) program: PathBuf,
+    pub(super) staging: PathBuf,
+}
+
+impl Installation {
+    /// That of this process, also if its file has been replaced.
+    pub(super) fn find(data: &Path) -> anyhow::Result<Self> {
+        let own = std::env::current_exe().context("this program's own path")?;
+        let program = own
+            .to_str()
+            .and_then(|it| it.strip_suffix(" (deleted)"))
+            .map_or(own.clone(), PathBuf::from);
+        let (id, _) = file::copy(&mut data.as_os_str().as_encoded_bytes(), &mut std::io::sink())?;
+        Ok(Self { staging: program.with_file_name(format!("{STAGING}{}", &id[..8])), program })
+    }
+
+    pub(super) fn staged(&self) -> PathBuf {
+        self.staging.join("kijabi")
+    }
+
+    pub(super) fn package(&self) -> PathBuf {
+        self.staging.join("kijabi.deb")
+    }
+
+    /// Whether this process is a staged program.
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.program.parent().and_then(Path::file_name) == self.staging.file_name()
+    }
+
+    pub(super) fn manager(&self) -> Option<&'static str> {
+        let owns = |(name, query): &(&str, &[&str])| {
+            let asked = Command::new(name).args(*query).arg(&self.program).output();
+            asked.is_ok_and(|output| output.status.success())
+        };
+        MANAGERS.into_iter().find(owns).map(|(name, _)| name)
+    }
+
+    pub(super) fn discard(&self) -> anyhow::Result<()> {
+        match std::fs::remove_dir_all(&self.staging) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("cannot remove {}", self.staging.display())),
+        }
+    }
+
+    /// Installs the staged package. apt minds its dependencies, its lock and `apt-mark hold`.
+    pub(super) fn apt_install(&self, flags: &[&str]) -> anyhow::Result<()> {
+        let mut apt = Command::new("apt-get");
+        apt.args(["install", "--yes", "--reinstall", "--no-remove", "--no-install-recommends"]);
+        apt.args(["-o", "DPkg::Lock::Timeout=60"]).args(flags).arg(self.package());
+        let output =
+            apt.env("DEBIAN_FRONTEND", "noninteractive").output().context("cannot run apt-get")?;
+        ensure!(
+            output.status.success(),
+            "apt-get: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+        Ok(())
+    }
+
+    pub(super) fn commit(&self) -> anyhow::Result<()> {
+        if self.package().exists() {
+            return self.apt_install(&[]);
+        }
+        let moved = std::fs::rename(self.staged(), &self.program);
+        let moved = moved.and_then(|()| File::open(self.program.with_file_name("."))?.sync_all());
+        moved.with_context(|| format!("cannot replace {}", self.program.display()))
+    }
+}
