@@ -35,7 +35,8 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
         }
         Backup::Restore(args) => restore(&args),
         Backup::Hash(args) => hash(args),
-        Backup::Cluster(args) => component::run(|_| cluster::backup(args)),
+        Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
+        Backup::Unschedule(args) => component::run(|_| cluster::shared::unschedule(&args.data_dir)),
     }
 }
 

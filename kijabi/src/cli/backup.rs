@@ -29,6 +29,8 @@ pub(crate) enum Backup {
     /// Back up a whole cluster, on a control plane machine; `kijabi recover --from-backup` and
     /// `kijabi init --from-backup` restore it.
     Cluster(machine::BackupCluster),
+    /// End the cluster's scheduled backups, after the machine that set them has left.
+    Unschedule(super::DataDir),
 }
 
 /// How results are printed.

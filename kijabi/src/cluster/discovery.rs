@@ -86,6 +86,20 @@ fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::
         "the token {} has not signed cluster-info: its secret part is wrong",
         token.id()
     );
+    ca_in(kubeconfig)
+}
+
+/// The CAs that the cluster at `server` publishes. Its certificate must lead to one of `known`.
+pub(crate) async fn published_ca(
+    server: std::net::SocketAddr,
+    known: &str,
+) -> anyhow::Result<String> {
+    let client = api_client(server, Some(known), AuthInfo::default())?;
+    let info = Api::<ConfigMap>::namespaced(client, "kube-public").get("cluster-info").await?;
+    ca_in(info.data.unwrap_or_default().get("kubeconfig").context("cluster-info is empty")?)
+}
+
+fn ca_in(kubeconfig: &str) -> anyhow::Result<String> {
     let kubeconfig = Kubeconfig::from_yaml(kubeconfig).context("in cluster-info")?;
     let cluster = kubeconfig.clusters.into_iter().find_map(|named| named.cluster);
     let ca = cluster.and_then(|cluster| cluster.certificate_authority_data);

@@ -146,6 +146,12 @@ impl Client {
         done(KvClient::new(self.channel.clone()).put(request).await).map(drop)
     }
 
+    pub(crate) async fn delete(&self, key: &'static str) -> anyhow::Result<()> {
+        let request =
+            self.request(pb::DeleteRangeRequest { key: key.into(), ..Default::default() });
+        done(KvClient::new(self.channel.clone()).delete_range(request).await).map(drop)
+    }
+
     pub(crate) async fn grant_lease(&self, ttl: i64) -> anyhow::Result<i64> {
         let request = self.request(pb::LeaseGrantRequest { ttl, id: 0 });
         Ok(done(LeaseClient::new(self.channel.clone()).lease_grant(request).await)?.id)

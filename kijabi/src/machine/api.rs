@@ -33,7 +33,7 @@ pub(crate) fn api_client(
     Client::try_from(api_config(server, ca_pem, auth)?).context("cannot create an API client")
 }
 
-pub(super) fn api_config(
+pub(crate) fn api_config(
     server: impl std::fmt::Display,
     ca_pem: Option<&str>,
     auth: AuthInfo,

@@ -85,6 +85,11 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     service::resume(&data)?;
     let client = api::wait_for_api(&data).await?;
     cluster_backup::forget_old_machines(&client, &settings.node_name, now).await?;
+    if settings.plane()?.backup.is_none()
+        && let Err(error) = cluster_backup::shared::carry_over(&data).await
+    {
+        say(format_args!("[recover] scheduled backups are not resumed: {error:#}"));
+    }
     let peer_urls: Vec<String> = survey.members.into_iter().flat_map(|it| it.peer_urls).collect();
     description::forget_machines(&client, &peer_urls, own).await;
     std::fs::remove_file(data.join(MARK)).context("cannot record the end of the recovery")?;

@@ -1,8 +1,8 @@
-//! Stops a control plane machine whose place has been taken.
+//! Stops a machine whose place has been taken.
 //!
-//! Either a former peer has recovered the cluster without it, or a copy of its disk runs as the same
-//! store member. Only answers under the store's own CA count. The finding is kept in a file, so that
-//! the machine does not come back while the other one reboots.
+//! A former peer has recovered the cluster without it, the cluster has dropped its CA, or a copy of
+//! its disk runs in its name. Only answers under its own CAs count. The finding is kept in a file, so
+//! that the machine does not come back while the other one reboots.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -10,14 +10,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::access::Access;
-use crate::cluster::peer_port;
 use crate::cluster::store::Client as StoreClient;
+use crate::cluster::{discovery, peer_port};
 use crate::machine::place::{KnownStore, Place};
 use crate::machine::settings::Settings;
+use crate::machine::{api, layout, pem};
 
 const FILE: &str = "fenced";
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -64,8 +65,37 @@ pub(super) async fn check_start(data: &Path, settings: &Settings) -> anyhow::Res
 
 async fn check_twin(data: &Path, at: SocketAddr, id: u64) -> anyhow::Result<()> {
     if peer_port::runs_at(data, at, id).await {
-        let why = format!("this machine is a copy of the one that runs at {}", at.ip());
-        return Err(fence(data, &why));
+        return Err(as_copy(data, at));
+    }
+    Ok(())
+}
+
+pub(super) fn as_copy(data: &Path, of: SocketAddr) -> anyhow::Error {
+    fence(data, &format!("this machine is a copy of the one that runs at {}", of.ip()))
+}
+
+/// An error if the disk is from before a finished CA rotation. Peers can still be verified, by their
+/// cross certificate; they publish another CA and refuse this machine's administrator.
+pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result<()> {
+    let port = settings.plane()?.bind_port;
+    let has_dropped = async |server: SocketAddr| {
+        let own = std::fs::read_to_string(data.join(layout::PKI_FOLDER).join("ca.crt"))?;
+        let theirs = pem::certificates(&discovery::published_ca(server, &own).await?)?;
+        if pem::certificates(&own)?.first().is_some_and(|signer| theirs.contains(signer)) {
+            return anyhow::Ok(false);
+        }
+        let asked = api::client_via(data, server).await?.list_core_api_versions().await;
+        Ok(matches!(asked, Err(kube::Error::Api(status)) if status.code == 401))
+    };
+    let peers = Place::load(data).store.into_iter().flat_map(|store| store.peers);
+    let others = peers.map(|at| at.ip()).filter(|at| *at != settings.node_ip);
+    let answers =
+        join_all(others.map(|at| timeout(ANSWER_MAX, has_dropped((at, port).into())))).await;
+    if answers.iter().any(|answer| matches!(answer, Ok(Ok(true)))) {
+        return Err(fence(
+            data,
+            "this machine has missed a CA rotation, and the cluster no longer trusts it",
+        ));
     }
     Ok(())
 }
@@ -112,7 +142,11 @@ async fn ask(
 pub(super) async fn watch(data: &Path, settings: &Settings) -> anyhow::Error {
     loop {
         // It fails until the member has had a quorum.
-        let _ = timeout(ANSWER_MAX, remember(data)).await;
+        if !matches!(timeout(ANSWER_MAX, remember(data)).await, Ok(Ok(())))
+            && let Err(reason) = check_ca(data, settings).await
+        {
+            return reason;
+        }
         sleep(LOOK_EVERY).await;
         if let Err(reason) = ask_peers(data, settings).await {
             return reason;

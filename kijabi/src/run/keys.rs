@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
 use kijabi_apiserver::ApiServer;
 use kijabi_common::backoff::Backoff;
-use kijabi_pki::write_private;
+use kijabi_pki::{Stage, write_private};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::watcher;
 use kube::{Api, Client};
@@ -95,6 +95,10 @@ pub(super) async fn on_control_plane(
         };
         let taken = async {
             let record = Record::open(secret, &pki)?;
+            if is_finished(&record, &pki) {
+                description::update_ca(admin, api.pki().ca_pem()).await?;
+                return record.delete(admin).await.map(|()| None);
+            }
             if !record.turns.contains(name) {
                 return Ok(None);
             }
@@ -116,6 +120,13 @@ pub(super) async fn on_control_plane(
         }
     };
     follow(record::secrets(admin), record::NAME, act).await;
+}
+
+/// Whether a restore has brought back a rotation whose old CAs this machine has dropped since.
+fn is_finished(record: &Record, pki: &Path) -> bool {
+    let Change::Authorities(all) = &record.change else { return false };
+    record.stage < Stage::Drop
+        && all.iter().all(|one| one.writes(pki, Stage::Drop).is_ok_and(|it| it.is_empty()))
 }
 
 async fn take_turn(

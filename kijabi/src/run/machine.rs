@@ -23,8 +23,8 @@ use tokio::net::TcpListener;
 
 use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients, Roles};
-use super::{chores, failover, fence, floating, keys, moved, restored, up};
-use crate::backup::cluster::Keeper;
+use super::{chores, failover, fence, floating, keys, moved, restored, twin, up};
+use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
 use crate::cluster::access::Access;
@@ -142,7 +142,7 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if let Err(error) = fence::remember(data).await {
         tracing::warn!("cannot record the store's members: {error:#}");
     }
-    fence::ask_peers(data, settings).await?;
+    tokio::try_join!(fence::ask_peers(data, settings), fence::check_ca(data, settings))?;
     key_sync::catch_up(data, settings).await;
     Ok(())
 }
@@ -257,18 +257,9 @@ async fn start_control_plane_clients(
         };
         roles.start("failure-detector", options, failover::run);
     }
-    if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
-        let keeper = Keeper::new(schedule, data, &settings.node_name)
-            .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
-        roles.start(
-            "backup",
-            (keeper, admin.clone(), holder),
-            |(keeper, admin, holder), stop| async {
-                keeper.run(admin, holder, stop).await;
-                anyhow::Ok(())
-            },
-        );
-    }
+    let backups = Backups::new(data, settings, admin.clone(), holder)
+        .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
+    roles.start("backup", backups, Backups::run);
     chores::label_node(admin.clone(), settings.node_name.clone(), stop);
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
@@ -301,6 +292,7 @@ async fn worker(
     chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
     let balancer = Balancer::start(lasting.local.clone(), known, &ca_pem, &serving.0)?;
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
+    twin::check_start(data, settings, balancer.address()).await?;
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
         never = &mut hints => match never {},
@@ -314,6 +306,7 @@ async fn worker(
     start_agent(settings, data, node.clone(), &files, lasting, &mut roles)?;
     let ended = tokio::select! {
         () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
+        reason = twin::watch(data, settings, &node) => Err(reason),
         never = hints => match never {},
         () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = term.wait() => Ok(()),

@@ -16,4 +16,5 @@ mod proxy;
 mod restored;
 pub(crate) mod serving;
 pub(crate) mod store;
+mod twin;
 pub(crate) mod up;

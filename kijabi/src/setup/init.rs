@@ -51,6 +51,9 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
         cluster_backup::forget_old_machines(&client, &settings.node_name, saved).await?;
+        if machine.backup_dir.is_none() {
+            cluster_backup::shared::leave_behind(&data).await?;
+        }
     } else {
         // A cluster that was restored or taken over keeps the add-ons that it had.
         addons::create(&client).await?;
@@ -225,6 +228,13 @@ fn first_machine(
     if let Some(floating) = args.floating_address {
         crate::machine::address::check_floating(floating, settings.node_ip)?;
         settings.cluster.floating_address = Some(floating);
+    } else if let Some(old) = settings.cluster.floating_address
+        && crate::machine::address::check_floating(old, settings.node_ip).is_err()
+    {
+        say(format_args!(
+            "[init] dropping the floating address {old}: it is no free one of this subnet"
+        ));
+        settings.cluster.floating_address = None;
     }
     settings.control_plane = Some(plane);
     settings.restored_from = time;

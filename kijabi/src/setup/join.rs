@@ -21,7 +21,6 @@ use kube::{Api, Client};
 
 use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
-use crate::backup::cluster::record as backups;
 use crate::cli::machine as flags;
 use crate::cluster::access::{Access, initial_cluster, is_alive};
 use crate::cluster::discovery::{self, Trust};
@@ -48,6 +47,7 @@ pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
     let data = layout::folder(&machine.data.data_dir)?;
     let settings = match Settings::load(&data)? {
         Some(mut settings) => {
+            crate::run::fence::check(&data)?;
             ensure!(
                 settings.control_plane.is_some() == args.control_plane,
                 "{} belongs to a machine that joined otherwise; `kijabi reset` takes it out",
@@ -364,9 +364,6 @@ async fn join_store(
     };
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
     refuse_living(&access, &settings.node_name, &own).await?;
-    if plane.backup.is_none() {
-        plane.backup = until_done(async || backups::inherited(&access).await).await?;
-    }
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
     say(format_args!("[join] the store knows this machine as a member"));
     Ok(())

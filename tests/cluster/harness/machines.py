@@ -73,6 +73,18 @@ def ip(*commands):
     subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
+def shifted(offset):
+    """Variables that shift a program's wall clock; `scripts/install.sh prove` has the library."""
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    return [f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+
+
+def compiled(path, source, *flags):
+    """Builds a program or a library from C."""
+    subprocess.run(["cc", *flags, "-o", path, "-x", "c", "-"], input=source, text=True, check=True)
+    return path
+
+
 def remove_cgroup(top):
     for directory, _, _ in os.walk(top, topdown=False):
         with contextlib.suppress(OSError):
@@ -144,10 +156,10 @@ class Machine:
             f"ip route add default via {SUBNET}.1"
         )
 
-    def start(self):
-        """Starts kijabi as its unit would."""
+    def start(self, *variables):
+        """Starts kijabi as its unit would; each variable is NAME=VALUE."""
         logged = self.log.stat().st_size
-        self.run(f"setsid --fork kijabi run >>{self.log} 2>&1 </dev/null")
+        self.run(f"setsid --fork env {shlex.join(variables)} kijabi run >>{self.log} 2>&1 </dev/null")
         eventually(lambda: self.is_running() or self.log.stat().st_size > logged, f"kijabi's start on {self}")
 
     def stop(self):
@@ -157,9 +169,9 @@ class Machine:
         # A process that ends loses its command line before its locks.
         self.run("test ! -e $KIJABI_DATA/machine.lock || flock $KIJABI_DATA/machine.lock true")
 
-    def restart(self):
+    def restart(self, *variables):
         self.stop()
-        self.start()
+        self.start(*variables)
 
     def power_on(self):
         self.boot()

@@ -1,16 +1,15 @@
 """Machines and data from the past: restored, rolled back, copied, given up for lost, or with a wrong clock."""
 
-import glob
 import json
 import os
 import shutil
 import signal
 
 import pytest
-import yaml
 
 from harness import ApiError, eventually, pod
 from harness.api import Api
+from harness.machines import shifted
 from harness.private_lab import FIRST, MASTERS, WORKER, private_lab
 
 pytestmark = [pytest.mark.long("KIJABI_OPERATIONS"), pytest.mark.timeout(900)]
@@ -56,12 +55,6 @@ def join(lab, machine, master, as_master=False, flags=""):
     line = lab.kijabi(master, f"token create --print-join-command {key}").removeprefix("kijabi")
     link = lab.folder / machine / "admin.conf"
     lab.kijabi(machine, f"{line} {flags} --node-name {machine} --detached --admin-kubeconfig {link}")
-
-
-def shifted(offset):
-    """Variables that shift a program's wall clock; `scripts/install.sh prove` has the library."""
-    [library] = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-    return [f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
 
 
 def test_workers_tell_a_restored_cluster_what_has_happened_since(tmp_path):
@@ -218,6 +211,7 @@ def test_backups_outlive_their_machine_and_their_failures_are_reported(tmp_path)
     with private_lab("r", 3, f"--backup-dir={place}", "--backup-every=10s", workers=0) as lab:
         lab.control("halt", FIRST)
         eventually(lambda: lab.kijabi(SECOND, f"remove {FIRST}"))
+        assert THIRD in lab.control("exec", SECOND, "kubectl", "get", "nodes")
         lab.control("start", FIRST)
         complains(lab, FIRST, "`kijabi reset` and then `kijabi join`")
         shutil.rmtree(place)
@@ -228,12 +222,11 @@ def test_backups_outlive_their_machine_and_their_failures_are_reported(tmp_path)
         lab.healthy(THIRD)
         assert list(place.glob("cluster-*.tar"))
 
-        for name in (SECOND, THIRD):
-            lab.control("halt", name)
-            settings = yaml.safe_load((lab.data(name) / "machine.yaml").read_text())
-            del settings["control-plane"]["backup"]
-            (lab.data(name) / "machine.yaml").write_text(yaml.safe_dump(settings))
-            lab.control("start", name)
-        complains(lab, SECOND, "no machine makes the backups")
-        through(lab, SECOND).within("kube-system").leases.delete("kijabi-backup")
+        lab.control("halt", THIRD)
+        lab.kijabi(SECOND, "recover --force")
+        before = set(place.glob("cluster-*.tar"))
+        eventually(lambda: set(place.glob("cluster-*.tar")) - before)
+        lab.kijabi(SECOND, "backup unschedule")
+        leases = through(lab, SECOND).within("kube-system").leases
+        leases.wait("kijabi-backup", lambda it: not it["spec"].get("holderIdentity"))
         lab.healthy(SECOND)

@@ -8,8 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::StreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::multipart::MultipartStore as _;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -25,6 +27,7 @@ const PART_BYTES: usize = 8 << 20;
 /// How long a store may say nothing in the middle of an object.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(30);
+const ABORT_MAX: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 4;
 
 /// The variables of this process that say where a store is and who asks. Their files are named so
@@ -38,15 +41,43 @@ pub(crate) fn variables() -> Variables {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, value)| known(name) && !value.is_empty())
         .map(|(name, value)| {
-            let is_file = name == CA_BUNDLE || name.ends_with("_FILE");
-            let whole = std::path::absolute(&value).ok().filter(|_| is_file);
+            let whole = std::path::absolute(&value).ok().filter(|_| is_file(&name));
             (name, whole.map_or(value, |it| it.display().to_string()))
         })
         .collect()
 }
 
+fn is_file(variable: &str) -> bool {
+    variable == CA_BUNDLE || variable.ends_with("_FILE")
+}
+
+/// Whether this machine has the files that the variables name.
+pub(super) fn has_files(variables: &Variables) -> bool {
+    variables.iter().all(|(name, value)| !is_file(name) || Path::new(value).exists())
+}
+
+/// A multipart upload that has begun. Its parts are kept, and paid for, until it is aborted.
+#[derive(Serialize, Deserialize)]
+struct Unfinished {
+    bucket: String,
+    key: String,
+    id: String,
+}
+
+/// Aborts the upload that `journal` names, if any. The journal stays for a later try if that fails.
+pub(super) async fn abort_unfinished(journal: &Path, variables: &Variables) -> anyhow::Result<()> {
+    let Ok(text) = std::fs::read(journal) else { return Ok(()) };
+    let Unfinished { bucket, key, id } = serde_json::from_slice(&text)?;
+    let (store, path) = (Bucket::open(&bucket, variables)?.store, Key::parse(key)?);
+    match timeout(ABORT_MAX, store.abort_multipart(&path, &id)).await.context("no answer")? {
+        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(std::fs::remove_file(journal)?),
+        Err(error) => Err(told(error)),
+    }
+}
+
 /// A bucket.
 pub(super) struct Bucket {
+    name: String,
     store: AmazonS3,
 }
 
@@ -74,32 +105,28 @@ impl Bucket {
             }
         }
         let store = builder.with_bucket_name(name).build().context("the store's settings")?;
-        Ok(Self { store })
+        Ok(Self { name: name.to_owned(), store })
     }
 
-    /// Uploads a file; the object appears whole or not at all.
-    pub(super) async fn put(&self, file: &Path, key: &str) -> anyhow::Result<()> {
+    /// Uploads a file; the object appears whole or not at all. After a failure or a cancellation,
+    /// `journal` is for [`abort_unfinished`].
+    pub(super) async fn put(&self, file: &Path, key: &str, journal: &Path) -> anyhow::Result<()> {
         let (mut from, key) = (tokio::fs::File::open(file).await?, Key::parse(key)?);
         let first = next_part(&mut from).await?;
         if first.len() < PART_BYTES {
             self.store.put(&key, first.into()).await.map_err(told)?;
             return Ok(());
         }
-        let mut upload = self.store.put_multipart(&key).await.map_err(told)?;
-        let sent = async {
-            let mut part = first;
-            while !part.is_empty() {
-                upload.put_part(part.into()).await.map_err(told)?;
-                part = next_part(&mut from).await?;
-            }
-            upload.complete().await.map_err(told)
-        };
-        if let Err(error) = sent.await {
-            // What has come would be kept, and paid for.
-            let _ = upload.abort().await;
-            return Err(error);
+        let id = self.store.create_multipart(&key).await.map_err(told)?;
+        let begun = Unfinished { bucket: self.name.clone(), key: key.to_string(), id: id.clone() };
+        kijabi_pki::write_private(journal, &serde_json::to_vec(&begun)?)?;
+        let (mut part, mut sent) = (first, Vec::new());
+        while !part.is_empty() {
+            sent.push(self.store.put_part(&key, &id, sent.len(), part.into()).await.map_err(told)?);
+            part = next_part(&mut from).await?;
         }
-        Ok(())
+        self.store.complete_multipart(&key, &id, sent).await.map_err(told)?;
+        Ok(std::fs::remove_file(journal)?)
     }
 
     /// Downloads an object to a new file that is its owner's only.

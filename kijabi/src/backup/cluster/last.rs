@@ -36,8 +36,13 @@ impl LastBackup {
         let own = std::fs::read(data.join(FILE)).ok();
         let own: Option<Self> = own.and_then(|text| serde_json::from_slice(&text).ok());
         let scheduled = async {
-            let schedule = settings?.control_plane.as_ref()?.backup.as_ref()?;
-            let keeper = Keeper::new(schedule, data, "").ok()?;
+            let schedule = match &settings?.control_plane.as_ref()?.backup {
+                Some(own) => own.clone(),
+                None => {
+                    tokio::time::timeout(LIST_MAX, super::shared::schedule(data)).await.ok()??
+                }
+            };
+            let keeper = Keeper::new(&schedule, data, "").ok()?;
             let (time, name) =
                 tokio::time::timeout(LIST_MAX, keeper.found()).await.ok()?.ok()?.pop()?;
             Some(Self { time: time.to_string(), location: schedule.folder.join(&name).to_string() })

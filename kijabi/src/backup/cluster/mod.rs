@@ -11,6 +11,7 @@ mod last;
 mod listing;
 pub(crate) mod record;
 mod schedule;
+pub(crate) mod shared;
 mod staging;
 mod transport;
 
@@ -22,7 +23,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_common::tasks;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
@@ -45,16 +46,25 @@ pub(crate) use schedule::{Keeper, every};
 pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 
 const CONNECT_SECONDS: u64 = 10;
+const LOCK: &str = "backup.lock";
 const SNAPSHOT: &str = "backup.snapshot";
 /// What is on its way to or from a bucket.
 const UPLOAD: &str = "backup.upload";
+const JOURNAL: &str = "backup.multipart";
 const DOWNLOAD: &str = "backup.download";
 
 /// Runs `kijabi backup cluster`.
-pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
+pub(crate) async fn backup(args: flags::BackupCluster, stop: Shutdown) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
-    let saved = save(&data, &args.file, &variables()).await?;
+    let given = variables();
+    let saved = tokio::select! {
+        saved = save(&data, &args.file, &given) => saved?,
+        () = stop.wait(), if matches!(args.file, Location::Object { .. }) => {
+            cancelled(&data, &given).await;
+            anyhow::bail!("interrupted");
+        }
+    };
     say(format_args!(
         "saved {}: {} keys at revision {}",
         args.file, saved.total_key, saved.revision
@@ -73,7 +83,7 @@ pub(crate) async fn save(
     to: &Location,
     given: &Variables,
 ) -> anyhow::Result<FileStatus> {
-    let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
+    let (read, wanted) = (data.to_owned(), data.join(LOCK));
     let prepared = tasks::blocking(move || {
         let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;
         anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is in progress")?))
@@ -81,8 +91,6 @@ pub(crate) async fn save(
     let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
     let plane = settings.control_plane.as_ref();
     let plane = plane.context("run this on a control plane machine")?;
-    let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
-    variables.extend(given.clone());
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let (snapshot, status) = save_store(data).await?;
@@ -104,12 +112,41 @@ pub(crate) async fn save(
     });
     written.await.context("the backup panicked")??;
     if let Location::Object { bucket, key } = to {
-        let sent = async { Bucket::open(bucket, &variables)?.put(&file, key).await }.await;
+        let variables = with_schedules(data, given).await;
+        abort_upload(data, &variables).await;
+        let sent =
+            async { Bucket::open(bucket, &variables)?.put(&file, key, &data.join(JOURNAL)).await }
+                .await;
         let _ = tokio::fs::remove_file(&file).await;
+        abort_upload(data, &variables).await;
         sent.with_context(|| format!("cannot write {to}"))?;
     }
     LastBackup::note(data, to);
     Ok(status)
+}
+
+/// The variables of the schedule that this machine follows, overridden by `given`.
+async fn with_schedules(data: &Path, given: &Variables) -> Variables {
+    let mut schedule = Settings::load(data).ok().flatten().and_then(|it| it.control_plane?.backup);
+    if schedule.is_none() && given.is_empty() {
+        schedule = shared::schedule(data).await;
+    }
+    schedule.into_iter().flat_map(|it| it.s3).chain(given.clone()).collect()
+}
+
+async fn abort_upload(data: &Path, variables: &Variables) {
+    if let Err(error) = bucket::abort_unfinished(&data.join(JOURNAL), variables).await {
+        tracing::warn!("cannot abort the upload of an unfinished backup: {error:#}");
+    }
+}
+
+/// Removes what a [`save`] that was dropped has left, unless another one runs by now.
+async fn cancelled(data: &Path, given: &Variables) {
+    let Ok(_held) = lock::hold_file(&data.join(LOCK), "") else { return };
+    for file in [SNAPSHOT, UPLOAD] {
+        let _ = std::fs::remove_file(data.join(file));
+    }
+    abort_upload(data, &with_schedules(data, given).await).await;
 }
 
 /// Saves the store of the machine with this data folder to a file in there.

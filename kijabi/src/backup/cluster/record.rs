@@ -1,7 +1,7 @@
 //! What the machine that makes scheduled backups tells the others: its schedule, and how it fares.
 //!
-//! The record is a key of the store outside the Kubernetes API, because it decides where machines
-//! that join write the cluster's private keys. It counts while the Lease for backups exists.
+//! The record is a key of the store outside the Kubernetes API. It counts while the Lease for
+//! backups exists.
 
 use std::path::Path;
 
@@ -10,15 +10,14 @@ use kijabi_client::time;
 use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
+use super::every;
 use super::schedule::OFFICE;
-use super::{every, variables};
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::location::{Location, Variables};
+use crate::machine::location::Variables;
 use crate::machine::settings::Schedule;
-use crate::process::say;
 
-const KEY: &str = "/kijabi/backup";
+pub(super) const KEY: &str = "/kijabi/backup";
 /// Any machine with a schedule has taken the Lease by then.
 const VACANT_SECONDS: i64 = 60;
 /// A backup that takes longer hangs.
@@ -56,24 +55,6 @@ async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
     Ok(store.get(KEY).await?.map(|text| serde_json::from_slice(&text)).transpose()?)
 }
 
-/// The cluster's schedule, for a machine that joins without one.
-pub(crate) async fn inherited(access: &Access) -> anyhow::Result<Option<Schedule>> {
-    let Some(Record { mut schedule, .. }) = load(access).await? else { return Ok(None) };
-    let folder = &schedule.folder;
-    if matches!(folder, Location::Object { .. }) {
-        schedule.s3 = variables();
-        if schedule.s3.is_empty() || schedule.s3.contains_key("AWS_SESSION_TOKEN") {
-            say(format_args!(
-                "[join] this machine will make no backups to {folder}: it was given no lasting AWS_ \
-                 variables. Copy `backup` from another machine's machine.yaml"
-            ));
-            return Ok(None);
-        }
-    }
-    say(format_args!("[join] this machine takes part in the backups to {folder}"));
-    Ok(Some(schedule))
-}
-
 /// What is wrong with the scheduled backups, and what to do.
 pub(crate) async fn problem(data: &Path, client: &Client) -> anyhow::Result<Option<String>> {
     let Some(record) = load(&Access::of_machine(data)).await? else { return Ok(None) };
@@ -85,8 +66,7 @@ pub(crate) async fn problem(data: &Path, client: &Client) -> anyhow::Result<Opti
     Ok(if now - renewed.0.as_second() > VACANT_SECONDS {
         Some(format!(
             "no machine makes the backups to {folder} that {machine} made: set `backup` under \
-             control-plane in machine.yaml and restart kijabi; to do without: kubectl -n kube-system \
-             delete lease {OFFICE}"
+             control-plane in machine.yaml and restart kijabi; to do without: kijabi backup unschedule"
         ))
     } else if let Some(why) = failure {
         Some(format!("the last scheduled backup on {machine} failed: {why}"))

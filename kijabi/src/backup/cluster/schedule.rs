@@ -88,12 +88,13 @@ impl Keeper {
             Election { client, namespace: "kube-system", name: OFFICE, identity: holder };
         election
             .run(&shutdown, |term| {
-                let work = self.go_on(&events);
+                let (work, this) = (self.go_on(&events), &self);
                 async move {
                     tokio::select! {
                         () = term.wait() => {}
                         () = work => {}
                     }
+                    super::cancelled(&this.data, &this.schedule.s3).await;
                 }
             })
             .await;

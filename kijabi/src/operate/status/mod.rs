@@ -78,6 +78,9 @@ struct ApiServer {
     version: Option<String>,
     /// Why it does not.
     error: Option<String>,
+    /// How far its clock is ahead of this machine's.
+    #[serde(rename = "clockOffsetSeconds")]
+    clock_offset: Option<i64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,6 +96,10 @@ struct NodeState {
     name: String,
     ready: bool,
     version: String,
+    /// By the failure detector.
+    suspected: bool,
+    #[serde(rename = "diskPressure")]
+    disk_pressure: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -237,9 +244,17 @@ async fn api_server(address: SocketAddr, ca_pem: &str) -> ApiServer {
         let answer = tokio::time::timeout(ANSWER_MAX, client.apiserver_version()).await;
         anyhow::Ok(answer.ok().context("timed out")??.git_version)
     };
-    let (ready, version) = tokio::join!(ready, version);
+    let offset = async { soon(clock_offset(client.as_ref().ok()?)).await };
+    let (ready, version, clock_offset) = tokio::join!(ready, version, offset);
     let error = version.as_ref().err().map(|error| error.root_cause().to_string());
-    ApiServer { address, ready: ready.is_some(), version: version.ok(), error }
+    ApiServer { address, ready: ready.is_some(), version: version.ok(), error, clock_offset }
+}
+
+async fn clock_offset(client: &Client) -> anyhow::Result<i64> {
+    let answer = client.send(http::Request::get("/version").body(Vec::new().into())?).await?;
+    let date = answer.headers().get(http::header::DATE).context("no Date")?;
+    let theirs = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date)?;
+    Ok(theirs.as_second() - kijabi_client::time::now().as_second())
 }
 
 async fn soon<T, E>(answer: impl Future<Output = Result<T, E>>) -> Option<T> {
@@ -268,6 +283,12 @@ async fn nodes(
     let state = |node: Node| NodeState {
         name: node.name_any(),
         ready: api::ready(&node).is_ok(),
+        suspected: kijabi_controllers::suspects::is_suspected(&node),
+        disk_pressure: node
+            .status
+            .iter()
+            .flat_map(|it| it.conditions.iter().flatten())
+            .any(|it| it.type_ == "DiskPressure" && it.status == "True"),
         version: node.status.and_then(|it| it.node_info).unwrap_or_default().kubelet_version,
     };
     Some(found.into_iter().map(state).collect())

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use kijabi_common::clock;
 
-use super::Report;
+use super::{NodeState, Report};
 use crate::cluster::survey::{Member, Survey};
 use crate::machine::expiry;
 use crate::machine::settings::Settings;
@@ -15,6 +15,8 @@ const LAG_MAX: u64 = 5_000;
 const FULL_PERCENT: i64 = 90;
 /// Certificates that renew themselves have done so before only this is left.
 const LEFT_MIN_SECONDS: u64 = 21 * 86_400;
+/// Well above the time that an answer may take.
+const CLOCK_OFFSET_MAX_SECONDS: i64 = 30;
 /// Nodes that are named in one line.
 const NAMES_MAX: usize = 10;
 
@@ -40,6 +42,13 @@ pub(super) fn find(report: &Report, settings: Option<&Settings>) -> Vec<String> 
             Some(why) => format!("API server {address} does not answer: {}", with_hint(why)),
         });
     }
+    for server in &report.api_servers {
+        if let Some(offset) = server.clock_offset.filter(|it| it.abs() > CLOCK_OFFSET_MAX_SECONDS) {
+            let (address, how) =
+                (server.address.ip(), if offset > 0 { "ahead of" } else { "behind" });
+            found.push(format!("the clock of {address} is {} s {how} this machine's; on both: timedatectl set-ntp true", offset.abs()));
+        }
+    }
     if let Some(floating) = report.floating_address.as_ref().filter(|it| !it.server.ready) {
         found.push(format!(
             "no API server is ready at the floating address {}; with a quorum it moves within 20 s",
@@ -50,12 +59,18 @@ pub(super) fn find(report: &Report, settings: Option<&Settings>) -> Vec<String> 
         found.push("the nodes cannot be read from the API".to_owned());
         return found;
     };
-    let names: Vec<&str> = nodes.iter().filter(|it| !it.ready).map(|it| it.name.as_str()).collect();
-    if !names.is_empty() {
-        let more = if names.len() > NAMES_MAX { ", …" } else { "" };
-        let names = names[..names.len().min(NAMES_MAX)].join(", ");
-        found.push(format!("nodes not ready: {names}{more}; see `kubectl describe node`"));
-    }
+    let mut name = |state: &str, is: fn(&NodeState) -> bool, remedy: &str| {
+        let names: Vec<&str> =
+            nodes.iter().filter(|it| is(it)).map(|it| it.name.as_str()).collect();
+        if !names.is_empty() {
+            let more = if names.len() > NAMES_MAX { ", …" } else { "" };
+            let names = names[..names.len().min(NAMES_MAX)].join(", ");
+            found.push(format!("nodes {state}: {names}{more}; {remedy}"));
+        }
+    };
+    name("not ready", |it| !it.ready, "see `kubectl describe node`");
+    name("that do not answer", |it| it.ready && it.suspected, "check their power and network");
+    name("with a full disk", |it| it.disk_pressure, "make room in the data directory there");
     if settings.is_some_and(|own| nodes.iter().all(|node| node.name != own.node_name)) {
         found.push(
             "this machine's Node does not exist: a restart of kijabi registers it".to_owned(),

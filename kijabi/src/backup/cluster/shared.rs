@@ -1,0 +1,188 @@
+//! The cluster's backup schedule, which control plane machines follow unless they have their own.
+//!
+//! A machine with `backup` in its settings publishes it under a key outside the Kubernetes API, sealed
+//! because of the bucket's credentials. It counts only in the store that it was written to: a copy
+//! that is restored elsewhere would prune the original's backups.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kijabi_common::tasks::Shutdown;
+use kube::Client;
+use serde::{Deserialize, Serialize};
+
+use super::{Keeper, bucket, record};
+use crate::cluster::access::Access;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::layout;
+use crate::machine::sealed::CertificateKey;
+use crate::machine::settings::{Schedule, Settings};
+use crate::process::say;
+
+const KEY: &str = "/kijabi/schedule";
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Serialize, Deserialize)]
+struct Published {
+    cluster_id: u64,
+    /// The machine whose settings have it, by its name in elections.
+    origin: String,
+    schedule: Schedule,
+}
+
+struct Slot {
+    store: StoreClient,
+    key: CertificateKey,
+    cluster_id: u64,
+}
+
+impl Slot {
+    async fn open(data: &Path) -> anyhow::Result<Self> {
+        let store = StoreClient::connect(&Access::of_machine(data)).await?;
+        let cluster_id = store.status().await?.header.unwrap_or_default().cluster_id;
+        Ok(Self {
+            store,
+            cluster_id,
+            key: CertificateKey::of_cluster(&data.join(layout::PKI_FOLDER))?,
+        })
+    }
+
+    async fn load(&self) -> anyhow::Result<Option<Published>> {
+        let text = self.store.get(KEY).await?.and_then(|sealed| self.key.open(&sealed).ok());
+        Ok(text.map(|text| serde_json::from_slice(&text)).transpose()?)
+    }
+
+    async fn save(&self, origin: String, schedule: Schedule) -> anyhow::Result<()> {
+        let text =
+            serde_json::to_vec(&Published { cluster_id: self.cluster_id, origin, schedule })?;
+        self.store.put(KEY.as_bytes(), self.key.seal(&text), 0).await
+    }
+
+    async fn clear(&self) -> anyhow::Result<()> {
+        self.store.delete(KEY).await?;
+        self.store.delete(record::KEY).await
+    }
+}
+
+/// The role that makes scheduled backups.
+#[derive(Clone)]
+pub(crate) struct Backups {
+    data: PathBuf,
+    node_name: String,
+    own: Option<Schedule>,
+    client: Client,
+    holder: String,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        data: &Path,
+        settings: &Settings,
+        client: Client,
+        holder: String,
+    ) -> anyhow::Result<Self> {
+        let own = settings.plane()?.backup.clone();
+        own.as_ref().map(|schedule| super::every(&schedule.every)).transpose()?;
+        Ok(Self {
+            data: data.to_owned(),
+            node_name: settings.node_name.clone(),
+            own,
+            client,
+            holder,
+        })
+    }
+
+    /// Follows the schedule as it changes, until `stop`.
+    pub(crate) async fn run(self, stop: Shutdown) -> anyhow::Result<()> {
+        let (slot, mut schedule) = (Slot::open(&self.data).await?, self.own.clone());
+        while !stop.is_triggered() {
+            let keeper = schedule.as_ref().map(|it| Keeper::new(it, &self.data, &self.node_name));
+            let (keeper, turn) = (keeper.transpose()?, stop.child());
+            let kept = async {
+                if let Some(keeper) = keeper {
+                    keeper.run(self.client.clone(), self.holder.clone(), turn.clone()).await;
+                }
+            };
+            let changed = async {
+                let next = tokio::select! {
+                    () = stop.wait() => None,
+                    next = self.other_than(&slot, schedule.as_ref()) => next,
+                };
+                turn.trigger();
+                next
+            };
+            schedule = tokio::join!(kept, changed).1;
+            if schedule.is_none() && !stop.is_triggered() {
+                // A last backup may have been recorded since the schedule ended.
+                slot.store.delete(record::KEY).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn other_than(&self, slot: &Slot, current: Option<&Schedule>) -> Option<Schedule> {
+        let mut is_first = true;
+        loop {
+            match self.exchange(slot, is_first).await {
+                Ok(next) if next.as_ref() != current => return next,
+                Ok(_) => is_first = false,
+                Err(error) => tracing::debug!("cannot share the backup schedule: {error:#}"),
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Publishes or withdraws this machine's schedule, and returns the one to follow.
+    async fn exchange(&self, slot: &Slot, is_first: bool) -> anyhow::Result<Option<Schedule>> {
+        match (&self.own, slot.load().await?.filter(|it| it.cluster_id == slot.cluster_id)) {
+            (Some(own), found) if is_first || found.is_none() => {
+                slot.save(self.holder.clone(), own.clone()).await?;
+            }
+            (None, Some(found)) if found.origin == self.holder => slot.clear().await?,
+            (None, Some(found)) if bucket::has_files(&found.schedule.s3) => {
+                return Ok(Some(found.schedule));
+            }
+            _ => {}
+        }
+        Ok(self.own.clone())
+    }
+}
+
+/// The schedule that the cluster has, if its store can tell.
+pub(super) async fn schedule(data: &Path) -> Option<Schedule> {
+    let slot = Slot::open(data).await.ok()?;
+    slot.load().await.ok()?.filter(|it| it.cluster_id == slot.cluster_id).map(|it| it.schedule)
+}
+
+/// After a recovery in place: the schedule goes on in the new store.
+pub(crate) async fn carry_over(data: &Path) -> anyhow::Result<()> {
+    let slot = Slot::open(data).await?;
+    let Some(old) = slot.load().await? else { return Ok(()) };
+    slot.save(old.origin, old.schedule).await
+}
+
+/// After a restore on a new machine: ends the backup's schedule, and says so.
+pub(crate) async fn leave_behind(data: &Path) -> anyhow::Result<()> {
+    let slot = Slot::open(data).await?;
+    let Some(old) = slot.load().await?.filter(|it| it.cluster_id != slot.cluster_id) else {
+        return Ok(());
+    };
+    say(format_args!(
+        "[restore] backups to {} are not resumed: set `backup` in machine.yaml",
+        old.schedule.folder
+    ));
+    slot.clear().await
+}
+
+/// Runs `kijabi backup unschedule`.
+pub(crate) async fn unschedule(data: &Path) -> anyhow::Result<()> {
+    let (data, settings) = Settings::of_machine(data)?;
+    anyhow::ensure!(
+        settings.plane()?.backup.is_none(),
+        "remove `backup` from {} and restart kijabi",
+        Settings::path(&data).display()
+    );
+    Slot::open(&data).await?.clear().await?;
+    say(format_args!("the schedule has ended, unless a machine has `backup` in its machine.yaml"));
+    Ok(())
+}
