@@ -167,11 +167,24 @@ cable() { # MACHINE up|down
     ip -n "$(space lan)" link set "$(sed -n 2p "$folder/$1/net")" "$2"
 }
 
+# A master's own, or else that of a master that runs.
+kubeconfig() {
+    local machine
+    for machine in "$1" $(machines | LC_ALL=C sort); do
+        [ -f "$folder/$machine/admin.conf" ] || continue
+        if [ "$machine" = "$1" ] || [ -d "/proc/$(cat "$(data "$machine")/kijabi.pid" 2>/dev/null)/cwd" ]; then
+            echo "$folder/$machine/admin.conf"
+            return
+        fi
+    done
+    echo "$folder/m-k8s/admin.conf"
+}
+
 run_there() {
     local machine=$1
     shift
     known "$machine"
-    KUBECONFIG="$folder/m-k8s/admin.conf" PATH="$folder/bin:$PATH" within "$machine" "$@"
+    KUBECONFIG=$(kubeconfig "$machine") PATH="$folder/bin:$PATH" within "$machine" "$@"
 }
 
 destroy() {
