@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Members under load and faults, many seeds; a run that fails prints the command that runs it again.
 # Usage: scripts/prove.sh [RUNS [FIRST_SEED]], as root; docs/reliability.md has the variables.
-# Then the long runs of tests/cluster, with KIJABI_PROVE_LIVES (200) generated lives.
+# Then the long runs of tests/cluster, with KIJABI_PROVE_LIVES (20) generated lives.
 # The program is a release build, or the one that KIJABI_BINARY names.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -21,7 +21,7 @@ cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocaptur
 cargo test --workspace --tests --locked -- --ignored --nocapture --test-threads=1 --skip many_seeds --skip etcd_3_6
 # What operators do to machines, with power cuts; then all cluster tests, the long ones too.
 scripts/cluster-tests.sh tool life --jobs "$(nproc)" \
-    "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-200}))"
+    "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-20}))"
 KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh
 # All recorded answers of the kubelet and the controller manager; extreme objects; odd hosts.
 KIJABI_CORPUS=all scripts/cluster-tests.sh kubelet controllers

@@ -20,6 +20,8 @@ class Cluster:
         self.lan, self.rng, self.program, self.interruptions = lan, rng, program, interruptions
         self.masters, self.workers, self.cut = [], [], []
         self.backups, self.generation = [], 0
+        # The machine and the claim of a volume that must keep its data.
+        self.volume = (None, "")
         # Called before each look at the cluster; each returns True once it is done.
         self.remedies = []
         self._names, self._began = itertools.count(1), time.monotonic()

@@ -45,8 +45,11 @@ class Load:
 
     def _clients(self, pause):
         """A client of some server, again and again until the end."""
-        api = self.api.as_user(cert=self.api.session.cert)
+        admin = None
         while not self._stopped.wait(pause):
+            if admin is not self.api:
+                admin = self.api
+                api = admin.as_user(cert=admin.session.cert)
             if servers := self.servers():
                 api.server = random.choice(servers)
                 yield api

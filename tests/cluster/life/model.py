@@ -9,7 +9,7 @@ import tempfile
 from harness import eventually
 from harness.machines import Lan
 
-from . import checks, damage, recoveries, steps
+from . import belongings, checks, damage, recoveries, steps, troubles
 from .cluster import Cluster
 
 STEPS = {
@@ -35,9 +35,19 @@ STEPS = {
         steps.one_way_partition,
         steps.firewall_on_leader,
         steps.dead_webhook,
+        troubles.rotate_keys,
+        troubles.rotate_ca,
+        troubles.roll_back_past_ca,
+        troubles.wrong_clock,
+        troubles.clone,
+        troubles.lost_masters_return,
+        troubles.full_store,
+        troubles.full_disk,
+        troubles.slow_disk,
+        troubles.failing_backups,
     )
 }
-LENGTH = 4
+LENGTH = 12
 OLDER = "KIJABI_OLDER_BINARY"
 # An older program does not read `agent/images`.
 IMPORT_IMAGE = "cd $KIJABI_DATA/agent && ctr -a containerd/c.sock -n k8s.io images import images/busybox.tar"
@@ -51,7 +61,7 @@ def draw(seed, length=LENGTH):
     return names
 
 
-def live(seed, names):
+def live(seed, names, thorough=True):
     """Runs these steps with the seed's choices. A failure names the command that runs them again."""
     older = os.environ.get(OLDER) if "upgrade" in names else None
     replay = f"scripts/cluster-tests.sh tool life {seed} --steps {','.join(names)}"
@@ -61,7 +71,7 @@ def live(seed, names):
         cluster = Cluster(lan, random.Random(seed), older)
         try:
             # An older build may lack the commands that other steps use.
-            run(cluster, seed, sorted(names, key=lambda name: bool(older) and name != "upgrade"))
+            run(cluster, seed, sorted(names, key=lambda name: bool(older) and name != "upgrade"), thorough)
         except Exception as error:
             logs = tempfile.mkdtemp(prefix=f"kijabi-life-{seed}-")
             for machine in lan.machines:
@@ -69,7 +79,7 @@ def live(seed, names):
             raise AssertionError(f"{error}\nlogs: {logs}\nreplay: {replay}") from error
 
 
-def run(cluster, seed, names):
+def run(cluster, seed, names, thorough):
     masters, workers = cluster.rng.choice([1, 1, 1, 2, 3, 3, 4, 5]), cluster.rng.choice([0, 1, 1, 2])
     cluster.found()
     for as_master in [True] * (masters - 1) + [False] * workers:
@@ -78,11 +88,16 @@ def run(cluster, seed, names):
         for machine in cluster.machines:
             eventually(functools.partial(machine.run, IMPORT_IMAGE), f"the image on {machine}")
     checks.check(cluster)
+    if thorough:
+        belongings.create(cluster)
+        belongings.check(cluster)
     for number, name in enumerate(names):
         cluster.say(f"-- {name}")
         cluster.rng = random.Random(f"{seed} {number}")
         STEPS[name](cluster)
         checks.check(cluster)
+        if thorough:
+            belongings.check(cluster)
         cluster.remedies.clear()
     steps.need(cluster)
     cluster.say(f"passed with {cluster.load.tried} writes tried")

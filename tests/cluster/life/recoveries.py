@@ -19,13 +19,16 @@ class Backup:
     undone: set
     tried: int
     workers: list
+    volume: tuple
 
 
 def back_up(cluster):
     master, load = cluster.rng.choice(cluster.working(cluster.masters)), cluster.load
     file, kept = cluster.lan.directory / f"backup-{len(cluster.backups)}.tar", set(load.kept)
     cluster.type(master, f"kijabi backup cluster {file}")
-    cluster.backups.append(Backup(file, kept, set(load.undone), load.tried, list(cluster.workers)))
+    cluster.backups.append(
+        Backup(file, kept, set(load.undone), load.tried, list(cluster.workers), cluster.volume)
+    )
     master.run(f"kijabi backup status {file}")
 
 
@@ -45,6 +48,7 @@ def go_back(cluster, backup, machine, command):
     later = {it for it in set(load.kept) | load.undone if it > backup.tried}
     said = cluster.type(machine, command)
     load.kept, load.undone = set(backup.kept), backup.undone | later
+    cluster.volume = backup.volume
     if machine not in cluster.masters:
         cluster.masters.append(machine)
     for name in {it.name for it in backup.workers} - {it.name for it in cluster.machines}:

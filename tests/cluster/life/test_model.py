@@ -9,7 +9,7 @@ from life import checks, long, model
 
 @pytest.mark.timeout(900)
 def test_a_master_is_replaced_and_the_quorum_lost():
-    model.live(5, ["replace", "lose_quorum"])
+    model.live(5, ["replace", "lose_quorum"], thorough=False)
 
 
 @long
