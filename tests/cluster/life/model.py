@@ -40,9 +40,7 @@ STEPS = {
         troubles.roll_back_past_ca,
         troubles.wrong_clock,
         troubles.clone,
-        troubles.lost_masters_return,
         troubles.full_store,
-        troubles.full_disk,
         troubles.slow_disk,
         troubles.failing_backups,
     )

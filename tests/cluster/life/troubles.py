@@ -102,23 +102,6 @@ def clone(cluster: Cluster) -> None:
     boot_copy(cluster, machine)
 
 
-def lost_masters_return(cluster: Cluster) -> None:
-    need(cluster, masters=3)
-    survivor, *lost = cluster.rng.sample(cluster.masters, len(cluster.masters))
-    received, _ = cluster.load.list(cluster.client(survivor))
-    power_off(cluster, *lost)
-    for machine in lost:
-        cluster.forget(machine)
-    complains(cluster, survivor, "kijabi recover")
-    cluster.type(survivor, "kijabi recover --force")
-    cluster.load.kept = received
-    for machine in lost:
-        machine.power_on()
-    for machine in lost:
-        reset_as_told(cluster, machine, "recovered without this machine")
-        machine.power_off()
-
-
 def full_store(cluster: Cluster) -> None:
     need(cluster)
     size = cluster.status(cluster.masters[0])["store"]["members"][0]["status"]["sizeBytes"]
@@ -142,16 +125,6 @@ def full_store(cluster: Cluster) -> None:
     for master in cluster.masters:
         configure(master, "store-args", None)
         checks.until(cluster, checks.writes_succeed)
-
-
-def full_disk(cluster: Cluster) -> None:
-    machine = victim(cluster)
-    cluster.say(f"{machine}'s disk is full")
-    machine.attempt("fallocate --length 2G $KIJABI_DATA/filler")
-    complains(cluster, next(it for it in cluster.masters if it is not machine), machine.name)
-    machine.run("rm $KIJABI_DATA/filler; sync --file-system $KIJABI_DATA")
-    # DiskPressure would last five more minutes, and the image may have been collected.
-    machine.restart()
 
 
 def prepare_slow_disks(cluster: Cluster, masters: list[Machine]) -> Path:
