@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kijabi_agent::server::AdminHandler;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
@@ -20,47 +21,56 @@ use kijabi_server::Member;
 use kijabi_server::config::TlsFiles;
 use tokio::net::TcpListener;
 
-use super::balancer;
-use super::balancer::Balancer;
+use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients, Roles};
-use super::servers::Servers;
-use super::{chores, fence, floating, holder, key_sync, keys, moved, restored, stored, vitals};
-use crate::backup::cluster::Keeper;
+use super::{chores, failover, fence, floating, keys, moved, restored, twin, up};
+use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
-use crate::run::{component, logging, up};
-use crate::setup::identity::NodeIdentity;
-use crate::setup::settings::{ControlPlane, Settings};
-use crate::setup::{address, encryption, expiry, layout, store_args};
+use crate::cluster::access::Access;
+use crate::cluster::key_sync;
+use crate::machine::identity::NodeIdentity;
+use crate::machine::layout::{self, LAST_ERROR};
+use crate::machine::servers::Servers;
+use crate::machine::settings::{ControlPlane, Settings};
+use crate::machine::{address, encryption, expiry, holder, store_args, stored, vitals};
+use crate::process::{component, logging};
+use crate::program::receiver;
 
 /// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
 const LOCAL_KUBECONFIG: &str = "local.conf";
-/// Why the last run has failed, for `kijabi status`.
-pub(crate) const LAST_ERROR: &str = "last-error";
+
+/// What stays while the roles start anew.
+struct Lasting {
+    /// Clients of the API wait in its queue meanwhile.
+    local: Arc<TcpListener>,
+    upgrades: AdminHandler,
+}
 
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
-    let data = up::folder(&args.data.data_dir)?;
+    let data = layout::folder(&args.data.data_dir)?;
     let (data, mut settings) = Settings::of_machine(&data)?;
-    let pid_file = data.join(up::PID_FILE);
-    let lock = crate::setup::lock::hold(&data)?;
+    let pid_file = data.join(layout::PID_FILE);
+    let lock = crate::machine::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
         .context("cannot write the pid file")?;
     let _ = std::fs::remove_file(data.join(LAST_ERROR));
-    logging::copy_for_kubectl(&data.join(up::AGENT_FOLDER));
-    // It stays while the roles start anew: clients wait in its queue.
+    logging::copy_for_kubectl(&data.join(layout::AGENT_FOLDER));
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
+    let leave = shutdown.child();
+    let lasting = Lasting { local, upgrades: receiver::handler(&data, leave.clone()) };
     let ended = loop {
         if let Err(error) = address::settle(&data, &mut settings) {
             break Err(error);
         }
-        let term = shutdown.child();
+        let term = leave.child();
         let ended = match &settings.control_plane {
-            Some(plane) => control_plane(&settings, plane, &data, &local, &term).await,
-            None => worker(&settings, &data, &local, &term).await,
+            Some(plane) => control_plane(&settings, plane, &data, &lasting, &term).await,
+            None => worker(&settings, &data, &lasting, &term).await,
         };
         term.trigger();
-        if ended.is_err() || shutdown.is_triggered() {
+        if ended.is_err() || leave.is_triggered() {
             break ended;
         }
         tracing::info!("restarting the roles for a new certificate, key, address or Node");
@@ -71,6 +81,9 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     }
     let _ = std::fs::remove_file(&pid_file);
     drop(lock);
+    if leave.is_triggered() && !shutdown.is_triggered() {
+        return receiver::execute_staged(&data);
+    }
     ended
 }
 
@@ -79,10 +92,10 @@ async fn control_plane(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     layout::check_keys(data, true)?;
     expiry::remove_postdated(data)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
@@ -112,7 +125,7 @@ async fn control_plane(
             ended = &mut store_ended => return ended,
             fit = may_serve(data, settings) => fit?,
         }
-        with_store(settings, plane, data, local, term, store_ended).await
+        with_store(settings, plane, data, lasting, term, store_ended).await
     };
     let ended = tokio::select! {
         ended = serving => ended,
@@ -129,7 +142,7 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if let Err(error) = fence::remember(data).await {
         tracing::warn!("cannot record the store's members: {error:#}");
     }
-    fence::ask_peers(data, settings).await?;
+    tokio::try_join!(fence::ask_peers(data, settings), fence::check_ca(data, settings))?;
     key_sync::catch_up(data, settings).await;
     Ok(())
 }
@@ -138,14 +151,18 @@ async fn with_store(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
     store_ended: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     let api = ApiServer::start(apiserver_config(settings, plane, data)?).await?;
     let pki = api.pki().clone();
-    write_private(&data.join(up::ADMIN_KUBECONFIG), settings.admin_kubeconfig(&pki)?.as_bytes())?;
-    let via_local = pki.admin_kubeconfig_via(local.local_addr().context("a bound socket")?)?;
+    write_private(
+        &data.join(layout::ADMIN_KUBECONFIG),
+        settings.admin_kubeconfig(&pki)?.as_bytes(),
+    )?;
+    let via_local =
+        pki.admin_kubeconfig_via(lasting.local.local_addr().context("a bound socket")?)?;
     write_private(&data.join(LOCAL_KUBECONFIG), via_local.as_bytes())?;
     let own = SocketAddr::new(settings.node_ip, api.local_addr().port());
     let (clients, serving) = (term.child(), Serving::default());
@@ -155,18 +172,12 @@ async fn with_store(
     let known = servers.known(&settings.api_servers);
     let others = known.iter().copied().filter(|server| *server != own).collect();
     chores::check_skew(others, pki.ca_pem().to_owned(), true, &clients);
-    let balancer = Balancer::start(Arc::clone(local), known, pki.ca_pem(), &serving.0)?;
+    let balancer = Balancer::start(lasting.local.clone(), known, pki.ca_pem(), &serving.0)?;
     let via = (balancer, servers);
     let running = async {
         let admin =
-            start_control_plane_clients(settings, data, &pki, via, &clients, &mut roles).await?;
-        if let Some(address) = settings.cluster.floating_address {
-            let (client, ca_pem) = (admin.clone(), pki.ca_pem().to_owned());
-            let identity = holder::name(data, &settings.node_name)?;
-            let store = crate::member::Access::of_machine(data);
-            let options = floating::Options { address, client, identity, own, ca_pem, store };
-            roles.start("floating-address", options, floating::run);
-        }
+            start_control_plane_clients(settings, data, &pki, via, lasting, &clients, &mut roles)
+                .await?;
         tokio::select! {
             () = term.wait() => Ok(()),
             () = expiry::due(data) => Ok(()),
@@ -195,6 +206,7 @@ async fn start_control_plane_clients(
     data: &Path,
     pki: &Pki,
     (balancer, servers): (Balancer, Servers),
+    lasting: &Lasting,
     stop: &Shutdown,
     roles: &mut Roles,
 ) -> anyhow::Result<kube::Client> {
@@ -204,11 +216,13 @@ async fn start_control_plane_clients(
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
     let holder = holder::name(data, &settings.node_name)?;
+    let paces = failover::Paces::default();
     let control_plane = ControlPlaneClients {
         data,
         pki,
         via: Some(address),
         identity: holder.clone(),
+        paces: paces.clone(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
         node_monitor_grace_period: grace_period(settings)?,
         metrics_address: Some(settings.node_ip),
@@ -222,24 +236,36 @@ async fn start_control_plane_clients(
     control_plane.start(roles).await?;
 
     let admin = component::client_via(&pki.admin_kubeconfig()?, Some(address)).await?;
-    if let Some(schedule) = settings.control_plane.as_ref().and_then(|it| it.backup.as_ref()) {
-        let keeper = Keeper::new(schedule, data, &settings.node_name)
-            .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
-        roles.start(
-            "backup",
-            (keeper, admin.clone(), holder),
-            |(keeper, admin, holder), stop| async {
-                keeper.run(admin, holder, stop).await;
-                anyhow::Ok(())
-            },
-        );
+    if let Some(address) = settings.cluster.floating_address {
+        let options = floating::Options {
+            address,
+            client: admin.clone(),
+            identity: holder.clone(),
+            own: SocketAddr::new(settings.node_ip, settings.plane()?.bind_port),
+            ca_pem: pki.ca_pem().to_owned(),
+            store: Access::of_machine(data),
+            pace: paces.of_address(),
+        };
+        roles.start("floating-address", options, floating::run);
     }
+    if failover::suits(settings.plane()?)? {
+        let options = failover::Options {
+            client: admin.clone(),
+            store: Access::of_machine(data),
+            node_name: settings.node_name.clone(),
+            paces,
+        };
+        roles.start("failure-detector", options, failover::run);
+    }
+    let backups = Backups::new(data, settings, admin.clone(), holder)
+        .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
+    roles.start("backup", backups, Backups::run);
     chores::label_node(admin.clone(), settings.node_name.clone(), stop);
     let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
     chores::follow_certificates(data, stop);
-    start_agent(settings, data, node, &files, roles)?;
+    start_agent(settings, data, node, &files, lasting, roles)?;
     Ok(admin)
 }
 
@@ -254,7 +280,7 @@ fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
 async fn worker(
     settings: &Settings,
     data: &Path,
-    local: &Arc<TcpListener>,
+    lasting: &Lasting,
     term: &Shutdown,
 ) -> anyhow::Result<()> {
     stored::check_worker(data)?;
@@ -264,8 +290,9 @@ async fn worker(
     let known = servers.known(&settings.api_servers);
     let (stop, serving) = (term.child(), Serving::default());
     chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
-    let balancer = Balancer::start(Arc::clone(local), known, &ca_pem, &serving.0)?;
+    let balancer = Balancer::start(lasting.local.clone(), known, &ca_pem, &serving.0)?;
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
+    twin::check_start(data, settings, balancer.address()).await?;
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
         never = &mut hints => match never {},
@@ -276,9 +303,10 @@ async fn worker(
     chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
     chores::follow_certificates(data, &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
-    start_agent(settings, data, node.clone(), &files, &mut roles)?;
+    start_agent(settings, data, node.clone(), &files, lasting, &mut roles)?;
     let ended = tokio::select! {
         () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
+        reason = twin::watch(data, settings, &node) => Err(reason),
         never = hints => match never {},
         () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = term.wait() => Ok(()),
@@ -295,9 +323,10 @@ fn start_agent(
     data: &Path,
     client: kube::Client,
     files: &NodeIdentity,
+    lasting: &Lasting,
     roles: &mut Roles,
 ) -> anyhow::Result<()> {
-    let folder = data.join(up::AGENT_FOLDER);
+    let folder = data.join(layout::AGENT_FOLDER);
     std::fs::create_dir_all(&folder).context("cannot create the agent's directory")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
     config.cni.clone_from(&settings.cni);
@@ -320,7 +349,9 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    roles.start(clients::AGENT, config, kijabi_agent::run);
+    roles.start(clients::AGENT, (config, lasting.upgrades.clone()), |(config, upgrades), stop| {
+        kijabi_agent::run_with_admin(config, Some(upgrades), stop)
+    });
     Ok(())
 }
 
@@ -342,8 +373,8 @@ fn store_config(
     let joins = !plane.store_joins.is_empty();
     Ok(kijabi_server::Config {
         name: settings.node_name.clone(),
-        data_dir: data.join(up::STORE_FOLDER),
-        listen_client_urls: vec![up::store_socket(data), url(plane.store_client_port)],
+        data_dir: data.join(layout::STORE_FOLDER),
+        listen_client_urls: vec![layout::store_socket(data), url(plane.store_client_port)],
         advertise_client_urls: vec![url(plane.store_client_port)],
         listen_peer_urls: vec![url(plane.store_peer_port)],
         initial_advertise_peer_urls: vec![url(plane.store_peer_port)],
@@ -365,8 +396,8 @@ fn apiserver_config(
     let mut config = flags.apply(kijabi_apiserver::Config {
         listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
         advertise_address: Some(settings.node_ip),
-        etcd_endpoints: vec![up::store_socket(data)],
-        pki_dir: data.join(up::PKI_FOLDER),
+        etcd_endpoints: vec![layout::store_socket(data)],
+        pki_dir: data.join(layout::PKI_FOLDER),
         service_cidr: service_cidr.map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?,
         cluster_domain: settings.cluster.service_dns_domain.clone(),
         extra_names: settings.api_names(),
@@ -374,7 +405,7 @@ fn apiserver_config(
         hostname: settings.node_name.clone(),
         ..kijabi_apiserver::Config::default()
     });
-    config.history.directory.get_or_insert_with(|| data.join(up::HISTORY_FOLDER));
+    config.history.directory.get_or_insert_with(|| data.join(layout::HISTORY_FOLDER));
     if config.encryption_provider_config.is_none() {
         config.encryption_provider_config = encryption::find(&config.pki_dir);
     }

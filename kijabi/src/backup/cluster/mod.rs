@@ -8,9 +8,10 @@ mod archive;
 mod bucket;
 mod history;
 mod last;
-mod location;
+mod listing;
 pub(crate) mod record;
 mod schedule;
+pub(crate) mod shared;
 mod staging;
 mod transport;
 
@@ -22,38 +23,48 @@ use anyhow::Context as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_common::tasks;
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_server::backup::{Endpoint, FileStatus, HashCheck, Import, NewMember, Restored, Source};
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client};
 
+use self::archive::Contents;
+use self::bucket::Bucket;
 use crate::cli::machine as flags;
-use crate::member::Access;
-use crate::member::client::Client as StoreClient;
-use crate::run::{key_sync, up};
-use crate::setup::settings::Settings;
-use crate::setup::{encryption, lock, say, sealed};
-use archive::Contents;
+use crate::cluster::access::Access;
+use crate::cluster::key_sync;
+use crate::cluster::store::Client as StoreClient;
+use crate::machine::location::{Location, SCHEME, Variables};
+use crate::machine::settings::Settings;
+use crate::machine::{encryption, layout, lock, sealed};
+use crate::process::say;
+
 pub(crate) use archive::{Description, describe, is_backup, verify};
-use bucket::Bucket;
-pub(crate) use bucket::{Variables, variables};
+pub(crate) use bucket::variables;
 pub(crate) use last::LastBackup;
-pub(crate) use location::Location;
-use location::SCHEME;
 pub(crate) use schedule::{Keeper, every};
 pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 
 const CONNECT_SECONDS: u64 = 10;
+const LOCK: &str = "backup.lock";
 const SNAPSHOT: &str = "backup.snapshot";
 /// What is on its way to or from a bucket.
 const UPLOAD: &str = "backup.upload";
+const JOURNAL: &str = "backup.multipart";
 const DOWNLOAD: &str = "backup.download";
 
 /// Runs `kijabi backup cluster`.
-pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
+pub(crate) async fn backup(args: flags::BackupCluster, stop: Shutdown) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
     let data = data.canonicalize().with_context(|| format!("cannot read {}", data.display()))?;
-    let saved = save(&data, &args.file, &variables()).await?;
+    let given = variables();
+    let saved = tokio::select! {
+        saved = save(&data, &args.file, &given) => saved?,
+        () = stop.wait(), if matches!(args.file, Location::Object { .. }) => {
+            cancelled(&data, &given).await;
+            anyhow::bail!("interrupted");
+        }
+    };
     say(format_args!(
         "saved {}: {} keys at revision {}",
         args.file, saved.total_key, saved.revision
@@ -67,8 +78,12 @@ pub(crate) async fn backup(args: flags::BackupCluster) -> anyhow::Result<()> {
 
 /// Saves the cluster of the machine with this data folder. `given` comes before what the machine's
 /// settings say of its store for backups.
-async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<FileStatus> {
-    let (read, wanted) = (data.to_owned(), data.join("backup.lock"));
+pub(crate) async fn save(
+    data: &Path,
+    to: &Location,
+    given: &Variables,
+) -> anyhow::Result<FileStatus> {
+    let (read, wanted) = (data.to_owned(), data.join(LOCK));
     let prepared = tasks::blocking(move || {
         let settings = Settings::load(&read)?.context("this machine belongs to no cluster")?;
         anyhow::Ok((settings, lock::hold_file(&wanted, "another backup is in progress")?))
@@ -76,8 +91,6 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     let (settings, _held) = prepared.await.context("the settings' reader panicked")??;
     let plane = settings.control_plane.as_ref();
     let plane = plane.context("run this on a control plane machine")?;
-    let mut variables = plane.backup.as_ref().map(|it| it.s3.clone()).unwrap_or_default();
-    variables.extend(given.clone());
     // First, so that it has nothing that the snapshot lacks.
     let _history = history::Dump::make(data, &data.join(SNAPSHOT)).await;
     let (snapshot, status) = save_store(data).await?;
@@ -88,8 +101,8 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     let names = plane.cert_extra_sans.clone();
     let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
     let (pki, file) = match to {
-        Location::File(file) => (data.join(up::PKI_FOLDER), file.clone()),
-        Location::Object { .. } => (data.join(up::PKI_FOLDER), data.join(UPLOAD)),
+        Location::File(file) => (data.join(layout::PKI_FOLDER), file.clone()),
+        Location::Object { .. } => (data.join(layout::PKI_FOLDER), data.join(UPLOAD)),
     };
     let packed = file.clone();
     let written = tasks::blocking(move || {
@@ -99,18 +112,47 @@ async fn save(data: &Path, to: &Location, given: &Variables) -> anyhow::Result<F
     });
     written.await.context("the backup panicked")??;
     if let Location::Object { bucket, key } = to {
-        let sent = async { Bucket::open(bucket, &variables)?.put(&file, key).await }.await;
+        let variables = with_schedules(data, given).await;
+        abort_upload(data, &variables).await;
+        let sent =
+            async { Bucket::open(bucket, &variables)?.put(&file, key, &data.join(JOURNAL)).await }
+                .await;
         let _ = tokio::fs::remove_file(&file).await;
+        abort_upload(data, &variables).await;
         sent.with_context(|| format!("cannot write {to}"))?;
     }
     LastBackup::note(data, to);
     Ok(status)
 }
 
+/// The variables of the schedule that this machine follows, overridden by `given`.
+async fn with_schedules(data: &Path, given: &Variables) -> Variables {
+    let mut schedule = Settings::load(data).ok().flatten().and_then(|it| it.control_plane?.backup);
+    if schedule.is_none() && given.is_empty() {
+        schedule = shared::schedule(data).await;
+    }
+    schedule.into_iter().flat_map(|it| it.s3).chain(given.clone()).collect()
+}
+
+async fn abort_upload(data: &Path, variables: &Variables) {
+    if let Err(error) = bucket::abort_unfinished(&data.join(JOURNAL), variables).await {
+        tracing::warn!("cannot abort the upload of an unfinished backup: {error:#}");
+    }
+}
+
+/// Removes what a [`save`] that was dropped has left, unless another one runs by now.
+async fn cancelled(data: &Path, given: &Variables) {
+    let Ok(_held) = lock::hold_file(&data.join(LOCK), "") else { return };
+    for file in [SNAPSHOT, UPLOAD] {
+        let _ = std::fs::remove_file(data.join(file));
+    }
+    abort_upload(data, &with_schedules(data, given).await).await;
+}
+
 /// Saves the store of the machine with this data folder to a file in there.
 async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     let access = Access {
-        endpoints: vec![up::store_socket(data)],
+        endpoints: vec![layout::store_socket(data)],
         cacert: None,
         cert: None,
         key: None,
@@ -123,7 +165,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     members.await.context("this machine's store is not up to date; see `kijabi status`")?;
     let snapshot = data.join(SNAPSHOT);
     let endpoint = Endpoint {
-        url: up::store_socket(data),
+        url: layout::store_socket(data),
         cacert: None,
         cert: None,
         key: None,
@@ -181,7 +223,7 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
 /// Makes the keys and the store of the backup `from` those of the machine with this data folder.
 /// [`put_in_place`] finishes it, once the settings are kept.
 pub(crate) fn restore(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     staged(data, |staging| sealed::write_files(&pki, &restore_in(staging, from, data, settings)?))
 }
 
@@ -191,7 +233,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     // The CA may have been rotated since.
     let is_own = |file: &str| {
         let key = contents.files.get(&format!("pki/{file}"));
-        let found = std::fs::read(data.join(up::PKI_FOLDER).join(file)).unwrap_or_default();
+        let found = std::fs::read(data.join(layout::PKI_FOLDER).join(file)).unwrap_or_default();
         key.is_some_and(|key| *key == found || (found.is_empty() && file == "ca.key"))
     };
     anyhow::ensure!(
@@ -204,7 +246,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
 /// Builds a store from a backup of this machine's cluster, and restores the keys that are lost.
 /// [`replace_store`] finishes it.
 pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(up::PKI_FOLDER);
+    let pki = data.join(layout::PKI_FOLDER);
     staging::beside(data, |staging| {
         let mut files = restore_in(staging, from, data, settings)?;
         for (name, text) in &mut files {
@@ -274,7 +316,7 @@ pub(crate) fn make_store(
         initial_cluster: format!("{}={peer_url}", settings.node_name),
         initial_cluster_token: "etcd-cluster".into(),
         initial_advertise_peer_urls: peer_url,
-        data_dir: staging.join(up::STORE_FOLDER),
+        data_dir: staging.join(layout::STORE_FOLDER),
         wal_dir: None,
         bump_revision: if raise { super::bump_by_clock(source.path())? } else { 0 },
         mark_compacted: raise,

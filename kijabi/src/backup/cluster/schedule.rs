@@ -20,9 +20,10 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use prometheus::{IntCounter, IntGauge};
 
-use super::{Location, record};
-use crate::setup::bootstrap_token;
-use crate::setup::settings::Schedule;
+use super::record;
+use crate::cluster::bootstrap_token;
+use crate::machine::location::Location;
+use crate::machine::settings::Schedule;
 
 /// The Lease of the machine that makes backups.
 pub(super) const OFFICE: &str = "kijabi-backup";
@@ -87,12 +88,13 @@ impl Keeper {
             Election { client, namespace: "kube-system", name: OFFICE, identity: holder };
         election
             .run(&shutdown, |term| {
-                let work = self.go_on(&events);
+                let (work, this) = (self.go_on(&events), &self);
                 async move {
                     tokio::select! {
                         () = term.wait() => {}
                         () = work => {}
                     }
+                    super::cancelled(&this.data, &this.schedule.s3).await;
                 }
             })
             .await;
