@@ -40,7 +40,7 @@ pub struct Batch<'a> {
     /// For the next head that is read: the last one's buffer is still in the processor's cache.
     pub(crate) spare: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
-    extent: Option<Extent>,
+    pub(crate) extent: Option<Extent>,
     /// Whose erased records must leave the files, too.
     erased: Vec<ObjectId>,
 }
@@ -119,7 +119,8 @@ impl Batch<'_> {
             return Ok(());
         }
         let is_over = self.refill(&mut head, change.at.time);
-        let merged = if is_over { self.merge(id, &mut head, before, &mut record)? } else { None };
+        let merged =
+            if is_over { self.merge(change, &mut head, before, &mut record)? } else { None };
         let before = merged.as_deref().unwrap_or(before);
         record.is_relative = head.chain < CHAIN_MAX && !after.is_empty();
         record.before =
@@ -127,7 +128,8 @@ impl Batch<'_> {
         // The record that was merged may have been the one that began a tail.
         let tail = if is_over { None } else { latest.tail_to(after) };
         let begins_tail = tail.is_some() && !latest.has_tail();
-        let author = change.author.filter(|_| merged.is_none());
+        let common = record.author.take();
+        let author = if merged.is_none() { change.author } else { common.as_ref() };
         let (Position { time, revision }, bytes) = self.add(change, &record, author, begins_tail);
         let chain = if record.is_relative { head.chain + 1 } else { 0 };
         let head = Head { time, revision, chain, spent: head.spent + bytes, object: Vec::new() };
@@ -138,10 +140,14 @@ impl Batch<'_> {
         Ok(())
     }
 
+    fn burst(&self) -> u64 {
+        (self.history.settings.budget / OBJECT_SHARE).max(OBJECT_BURST_BYTES_MIN)
+    }
+
     /// Gives an object back what time has earned it, and says whether it has still spent too much.
     fn refill(&self, head: &mut Head, time: u64) -> bool {
         let settings = self.history.settings;
-        let burst = (settings.budget / OBJECT_SHARE).max(OBJECT_BURST_BYTES_MIN);
+        let burst = self.burst();
         // From the epoch, so that fractions add up however often this runs.
         let rate = u128::from(burst * OBJECT_BURSTS);
         let earned = |time: u64| u128::from(time) * rate / u128::from(settings.retention.max(1));
@@ -154,7 +160,7 @@ impl Batch<'_> {
     /// before that update.
     fn merge(
         &mut self,
-        id: &ObjectId,
+        Change { id, author, .. }: &Change<'_>,
         head: &mut Head,
         latest: &[u8],
         record: &mut Record,
@@ -164,6 +170,14 @@ impl Batch<'_> {
         let Some(last) = last.filter(|last| last.operation() == Operation::Updated) else {
             return Ok(None);
         };
+        // Edits have a second burst, which writes of the status cannot use up.
+        let are_status =
+            [last.author.as_ref(), *author].map(|it| it.map(|it| it.subresource == "status"));
+        if are_status.contains(&Some(false)) && head.spent <= 2 * self.burst() {
+            return Ok(None);
+        }
+        record.author = (are_status == [Some(true); 2])
+            .then(|| Author { subresource: "status".into(), ..Author::default() });
         let before = self.history.undo(id, latest, &last)?;
         record.revision_before = last.revision_before;
         record.missing_since = if last.missing_since == 0 { at.time } else { last.missing_since };

@@ -73,6 +73,16 @@ impl History {
         query: &Query,
         is_wanted: &mut dyn FnMut(&ObjectId) -> bool,
     ) -> Result<Changes, Error> {
+        self.changes_where(query, is_wanted, &|_| true)
+    }
+
+    /// Of those, the ones for which `holds` is true. It sees them without their states.
+    pub fn changes_where(
+        &self,
+        query: &Query,
+        is_wanted: &mut dyn FnMut(&ObjectId) -> bool,
+        holds: &dyn Fn(&Found) -> bool,
+    ) -> Result<Changes, Error> {
         let snapshot = self.db.snapshot();
         let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(in_order()));
         let starts = match (&query.object, &query.namespace) {
@@ -101,7 +111,13 @@ impl History {
             (scanned, last) = (scanned + 1, Some(at));
             heap.extend(previous(&mut index, query, &id.namespace, &key)?);
             if is_wanted(&id) {
-                let found = self.read(&mut objects, id, at, query.with_states)?;
+                let mut found = self.read(&mut objects, id, at, false)?;
+                if !holds(&found) {
+                    continue;
+                }
+                if query.with_states {
+                    found = self.read(&mut objects, found.id, at, true)?;
+                }
                 let states = [&found.before, &found.after].into_iter().flatten();
                 bytes += states.map(|state| state.object.len()).sum::<usize>();
                 page.found.push(found);

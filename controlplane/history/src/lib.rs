@@ -6,6 +6,7 @@
 
 mod append;
 mod changes;
+mod clock;
 mod database;
 pub mod delta;
 mod dump;

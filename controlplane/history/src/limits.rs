@@ -40,3 +40,9 @@ pub const BURST_LOGGED_BYTES: usize = 1 << 20;
 pub const WRITE_BUFFER_BYTES: usize = 3 << 20;
 /// Its cache of blocks, indexes included.
 pub const BLOCK_CACHE_BYTES: usize = 4 << 20;
+/// A clock that is further ahead of the running time, in milliseconds, is not believed at once.
+pub(crate) const CLOCK_AHEAD_MAX: u64 = 3_600_000;
+/// The same for one that is behind. Records that are further in the future get a new date.
+pub(crate) const CLOCK_BEHIND_MAX: u64 = 60_000;
+/// The running time after which such a clock is believed.
+pub(crate) const CLOCK_DOUBT: u64 = 86_400_000;

@@ -70,6 +70,12 @@ pub(crate) struct Extent {
     pub(crate) time: u64,
     #[prost(message, repeated, tag = "5")]
     pub(crate) gaps: Vec<Gap>,
+    /// The last plausible reading of the clock, plus the running time since; 0 in older databases.
+    #[prost(uint64, tag = "6")]
+    pub(crate) trusted: u64,
+    /// The running time for which the clock has disagreed with that.
+    #[prost(uint64, tag = "7")]
+    pub(crate) doubted: u64,
 }
 
 /// What one namespace has of the history.

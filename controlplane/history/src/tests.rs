@@ -370,3 +370,47 @@ fn a_crash_in_a_burst_takes_its_end_whole_and_nothing_once_it_has_settled() {
     put(&history, &id("maps", "a", "last"), 4, Some("x"));
     assert_eq!(after_a_crash(), (4, 4));
 }
+
+#[test]
+fn a_wrong_clock_neither_expires_nor_misdates() {
+    const START: u64 = 21_000 * DAY;
+    let directory = tempfile::tempdir().unwrap();
+    let map = id("maps", "n", "a");
+    let boot = |now: u64, elapsed: u64, revision: i64| {
+        let history = open(directory.path(), ROOMY);
+        history.expire(history.check_clock(now, elapsed).unwrap()).unwrap();
+        let (mut batch, text) = (history.batch(), revision.to_string());
+        let at = Position { time: now, revision };
+        batch.record(&Change { at, ..change(&map, 0, Some(&text)) }).unwrap();
+        batch.advance(at, now, None);
+        batch.commit().unwrap();
+        listed(&history, Some(&map)).iter().map(|it| it.at.time - START).collect::<Vec<_>>()
+    };
+    boot(START, 0, 1);
+    boot(START + 700 * DAY, 10, 2);
+    boot(START + 701 * DAY, 10, 3);
+    assert_eq!(boot(START + 500, 0, 4), [0, 20, 20, 500]);
+    assert_eq!(at(&open(directory.path(), ROOMY), "maps", START + 499)[&map], "3");
+    assert_eq!(boot(5, 0, 5), [0, 20, 20, 500, 500], "a clock that is behind moves nothing");
+    assert_eq!(boot(START + 90 * DAY, DAY, 6).len(), 6);
+    assert_eq!(boot(START + 90 * DAY, 0, 7).len(), 2, "a clock that holds is believed");
+}
+
+#[test]
+fn writes_of_the_status_do_not_take_an_edits_author() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), Settings { budget: 100_000, ..ROOMY });
+    let (map, alice) = (id("maps", "n", "a"), Author { user: "alice".into(), ..Author::default() });
+    let status = Author { subresource: "status".into(), ..Author::default() };
+    for time in 1..1_000 {
+        let author = Some(if (700..702).contains(&time) { &alice } else { &status });
+        let mut batch = history.batch();
+        batch.record(&Change { author, ..change(&map, time, Some(&time.to_string())) }).unwrap();
+        batch.commit().unwrap();
+    }
+    let mut kept = listed(&history, Some(&map));
+    assert!(kept.len() < 500);
+    kept.retain(|it| it.author.as_ref() != Some(&status));
+    let edits: Vec<_> = kept.into_iter().map(|it| (it.at.time, it.author)).collect();
+    assert_eq!(edits, [(700, Some(alice.clone())), (701, Some(alice))]);
+}
