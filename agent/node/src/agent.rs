@@ -176,17 +176,25 @@ fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown
         tasks::spawn("csi-drivers", registry);
     }
     let local_path = LocalPath::new(paths.volumes.clone(), &config.node_name);
-    tasks::spawn("local-volumes", local_path.run(config.client.clone(), shutdown.clone()));
+    tasks::spawn(
+        "local-volumes",
+        local_path.run(
+            config.client.clone(),
+            |path| crate::stats::disk::usage(path).bytes,
+            shutdown.clone(),
+        ),
+    );
 }
 
 /// Keeps pods from filling the node up.
 fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
     let (node, data, shutdown) = (shared.clone(), paths.data.clone(), shutdown.clone());
+    let trash = crate::volume::trash::Trash::of(&paths.volumes);
     tasks::spawn("eviction", async move {
         let Shared { host, stats, orders, events, .. } = &*node;
         let watched = Watched { host, pods: node.measured(), stats, orders, events };
-        eviction::run(watched, data, shutdown).await;
+        eviction::run(watched, data, trash, shutdown).await;
     });
 }
 

@@ -115,3 +115,5 @@ pub const RUNTIME_CALL_MAX: Duration = Duration::from_secs(120);
 pub const PULL_MAX: Duration = Duration::from_secs(900);
 /// Bytes of the runtime's refusal to serve a conversation that are passed on.
 pub const STREAM_REFUSAL_BYTES_MAX: usize = 64 * 1024;
+/// How often a trash that has volumes is compared with the API server's list.
+pub(crate) const TRASH_SYNC_PERIOD: Duration = Duration::from_secs(10);

@@ -33,6 +33,7 @@ use crate::exchange::ResourceHandler;
 use crate::filters::{Filters, InFlight};
 use crate::flowcontrol::{FlowControl, Table};
 use crate::handler::Handlers;
+use crate::history::trash::Trash;
 use crate::history::{HistoryRoutes, Peers, Recorder};
 use crate::issuer::Issuer;
 use crate::limits::SEATS_MAX;
@@ -126,7 +127,8 @@ impl ApiServer {
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
         let backend = Backend::new(&config, &pki, &certificates, &shutdown)?;
-        let recording = record_history(&config, &backend.registry, &pki, &shutdown);
+        let recording = record_history(&config, &backend.registry, &pki, &shutdown)?;
+        let has_history = recording.is_some();
         let encryption = backend.registry.client().encryption();
         let loopback = Loopback::new(backend.resources.clone());
         let bootstrapped = Arc::<AtomicBool>::default();
@@ -143,14 +145,13 @@ impl ApiServer {
         };
         let definitions = Definitions::new(backend.registry.clone(), loopback.clone());
         let served = definitions.served();
-        let filters = filters(&config, &backend, &bootstrap, &served, &shutdown)?;
-        let filters = Arc::new(filters);
+        let filters = Arc::new(filters(&config, &backend, &bootstrap, &served, &shutdown)?);
         let owner = backend.registry.owner();
         owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
         backend.aggregation.run(&loopback, published(&config, certificates), &shutdown);
         backend.start_controllers(&loopback, &shutdown);
-        let bootstrapping =
-            owner.spawn("bootstrap", &shutdown, move |stop| bootstrap.clone().run(stop));
+        let start = move |stop| bootstrap.clone().run_with(has_history, stop);
+        let bootstrapping = owner.spawn("bootstrap", &shutdown, start);
         let serving = server::spawn((listener, local_addr), tls, filters, owner, &shutdown);
         let ended = Shutdown::new();
         let (stop, at_end) = (shutdown.clone(), ended.clone());
@@ -341,11 +342,15 @@ fn record_history(
     registry: &Arc<Registry>,
     pki: &Arc<Pki>,
     shutdown: &Shutdown,
-) -> Option<tokio::task::JoinHandle<()>> {
+) -> Result<Option<tokio::task::JoinHandle<()>>, StartError> {
     let peers = Peers { registry: registry.clone(), pki: pki.clone(), own: config.advertised() };
-    let recording = registry.keep_history(&config.history)?;
+    let Some(recording) = registry.keep_history(&config.history) else { return Ok(None) };
+    let signing = config.service_account_signing_key_file.as_deref().map(read).transpose()?;
+    let trash = Trash::new(registry.client(), signing.as_deref().unwrap_or(pki.token_key_pem()));
+    let trash = recording.trash.get_or_init(|| trash).clone();
+    registry.owner().spawn_until("trash", shutdown, move || trash.clone().run());
     let start = move |stop| Recorder::new(recording.clone(), peers.clone()).run(stop);
-    Some(registry.owner().spawn("history", shutdown, start))
+    Ok(Some(registry.owner().spawn("history", shutdown, start)))
 }
 
 /// Roles and bindings, kept up to date.
@@ -448,6 +453,7 @@ fn filters(
             issuer: backend.issuer.clone(),
             history: HistoryRoutes {
                 registry: registry.clone(),
+                loopback: bootstrap.client.clone(),
                 authorizer: backend.authorizer.clone(),
             },
             health: checks::health(config, registry, &bootstrap.done, definitions, shutdown),

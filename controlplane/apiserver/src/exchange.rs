@@ -65,8 +65,20 @@ struct Remarks {
     annotations: BTreeMap<String, String>,
     audited: Audited,
     requested: Option<Value>,
+    caller: Caller,
     /// The time spent waiting for others, and the end of the last such wait.
     waited: (Duration, Option<Instant>),
+}
+
+/// Marks a response whose body no audit policy may log, because none could tell that it has a Secret.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Confidential;
+
+/// What the history notes of a write's origin, beside its user.
+#[derive(Debug, Default)]
+pub(crate) struct Caller {
+    pub(crate) address: Option<std::net::SocketAddr>,
+    pub(crate) impersonator: Option<String>,
 }
 
 /// How much of what a client sends is kept for the audit log.
@@ -108,6 +120,10 @@ impl Warnings {
     /// The time spent in [`Self::wait`].
     pub(crate) fn waiting(&self) -> Duration {
         self.0.lock().waited.0
+    }
+
+    pub(crate) fn caller(&self) -> parking_lot::MappedMutexGuard<'_, Caller> {
+        parking_lot::MutexGuard::map(self.0.lock(), |remarks| &mut remarks.caller)
     }
 
     /// Says how much the audit log wants to know.

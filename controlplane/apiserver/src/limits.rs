@@ -171,3 +171,26 @@ pub const HISTORY_CLIENT_BYTES_MAX: usize = 64;
 pub const HISTORY_CHANGES_DEFAULT: usize = 200;
 /// The most that it may say.
 pub const HISTORY_CHANGES_MAX: usize = 1_000;
+/// How long an administrator's read waits for the store before it takes the local history as it is.
+pub(crate) const HISTORY_QUORUM_WAIT: Duration = Duration::from_secs(5);
+/// The same after such a wait was in vain.
+pub(crate) const HISTORY_QUORUM_WAIT_AGAIN: Duration = Duration::from_secs(1);
+/// How long one request searches the history for a text.
+pub(crate) const HISTORY_SEARCH_TIME: Duration = Duration::from_secs(15);
+/// Bytes of that text. A shorter one would match nearly everything.
+pub(crate) const HISTORY_TEXT_BYTES: std::ops::RangeInclusive<usize> = 6..=16_384;
+/// Clients whose current action is remembered.
+pub(crate) const ACTIONS_MAX: usize = 4_096;
+/// The pause that ends an action of a program other than kubectl and Helm.
+pub(crate) const ACTION_PAUSE: Duration = Duration::from_secs(2);
+/// The longest action.
+pub(crate) const ACTION_TIME_MAX: Duration = Duration::from_secs(3_600);
+
+/// How long a new cluster's trash keeps things.
+pub(crate) const TRASH_SECONDS_DEFAULT: u64 = 86_400;
+/// The longest that can be set.
+pub(crate) const TRASH_SECONDS_MAX: u64 = 30 * 86_400;
+/// Bytes of the store that kept Secrets may take.
+pub(crate) const TRASH_BYTES_MAX: u64 = 32 << 20;
+/// How often that is checked, and whenever an eighth of it was added.
+pub(crate) const TRASH_SWEEP_PERIOD: Duration = Duration::from_secs(300);

@@ -70,8 +70,7 @@ impl Router {
             );
         }
         if HistoryRoutes::answers(&request.info) {
-            let ApiRequest { user, info, headers, .. } = request;
-            let answer = Box::pin(self.history.answer(&user, &info, &headers)).await;
+            let answer = Box::pin(self.history.answer(request)).await;
             return answer.unwrap_or_else(|error| exchange::error(&error));
         }
         // The body is not shared between threads, so the request is taken apart before waiting.

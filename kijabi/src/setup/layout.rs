@@ -77,7 +77,7 @@ pub(crate) fn is_kijabis(data: &Path) -> bool {
 
 /// The `local-path` volumes in a data directory.
 pub(crate) fn volumes(data: &Path) -> Vec<PathBuf> {
-    matching(&data.join(VOLUMES), &["pvc-*"])
+    matching(&data.join(VOLUMES), &["pvc-*", ".trash"])
 }
 
 /// Removes Kijabi's files, and the directory if that leaves it empty. It can be run again if it is
@@ -86,7 +86,8 @@ pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
     let held = lock::hold(data)?;
     // First, so that a machine with half of its files does not start.
     remove_all(data, &["machine.yaml"])?;
-    remove_all(&data.join(VOLUMES), if with_volumes { &[".new", "pvc-*"] } else { &[".new"] })?;
+    let doomed: &[&str] = if with_volumes { &[".new", ".trash", "pvc-*"] } else { &[".new"] };
+    remove_all(&data.join(VOLUMES), doomed)?;
     let _ = std::fs::remove_dir(data.join(VOLUMES));
     let _ = std::fs::remove_dir(data.join("agent/manifests"));
     for (directory, names) in OWN {

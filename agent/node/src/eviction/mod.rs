@@ -19,9 +19,10 @@ use self::images::Images;
 use self::plan::{Candidate, Starved};
 use crate::events::{EventType, Recorder};
 use crate::node::host::Host;
-use crate::node::machine::memory_left;
+use crate::node::machine::{Pressure, memory_left};
 pub use crate::orders::{Order, Orders};
 use crate::stats::{Measured, Stats};
+use crate::volume::trash::Trash;
 
 /// How often it is looked (the kubelet's).
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -39,7 +40,7 @@ pub(crate) struct Watched<'a> {
 }
 
 /// Looks until `shutdown`. `data` is a folder on the disk that may fill up.
-pub(crate) async fn run(node: Watched<'_>, data: PathBuf, shutdown: Shutdown) {
+pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown: Shutdown) {
     let mut images = Images::new(node.host.settings.image_gc);
     loop {
         tokio::select! {
@@ -55,7 +56,14 @@ pub(crate) async fn run(node: Watched<'_>, data: PathBuf, shutdown: Shutdown) {
         if end_those_over_limits(node, &pods).await {
             continue;
         }
-        let pressure = node.host.pressure(&data);
+        let mut pressure = node.host.pressure(&data);
+        if pressure.disk {
+            let (trash, disk, settings) = (trash.clone(), data.clone(), node.host.settings.clone());
+            let is_short = move || Pressure::read(&disk, &settings).disk;
+            _ = kijabi_common::tasks::blocking(move || trash.give_way(is_short)).await;
+            pressure = node.host.pressure(&data);
+            node.host.status_changed.notify_one();
+        }
         let starved = [
             (pressure.memory, Starved::Memory),
             (pressure.disk, Starved::Disk),

@@ -13,6 +13,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, StatVfs};
 use rustix::io::Errno;
 
 use super::is_mounted;
+use super::trash::Trash;
 use crate::command::{command, require};
 use crate::limits::{DISK_IMAGE_BYTES_MIN, DISK_MARGIN_BYTES_MAX};
 
@@ -59,7 +60,7 @@ impl DiskImage {
     fn format(&self, draft: &Path, bytes: u64) -> io::Result<()> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(draft)?;
-        check_room(&file, bytes)?;
+        self.make_room(&file, bytes)?;
         file.set_len(bytes)?;
         // A volume may grow, so it does not get the layout that mkfs chooses for a small disk.
         self.run("mkfs.ext4", &["-qF", "-m0", "-b4096", "-Tdefault"], &[draft])?;
@@ -96,7 +97,7 @@ impl DiskImage {
         let before = file.metadata()?.len();
         let bytes = file_size(bytes).max(before);
         if bytes > before {
-            check_room(&file, bytes)?;
+            self.make_room(&file, bytes)?;
             allocate(&file, bytes).or_else(|error| file.set_len(before).and(Err(error)))?;
             file.sync_all()?;
         }
@@ -108,6 +109,16 @@ impl DiskImage {
             self.run("resize2fs", &[], &[&self.path])?;
         }
         allocate(&file, bytes)
+    }
+
+    /// The trash gives way, but not to a volume that would not fit anyway.
+    fn make_room(&self, file: &File, bytes: u64) -> io::Result<()> {
+        if let Some(trash) = self.path.parent().map(Trash::of)
+            && check_room(file, bytes.saturating_sub(trash.bytes())).is_ok()
+        {
+            trash.give_way(|| check_room(file, bytes).is_err());
+        }
+        check_room(file, bytes)
     }
 
     /// The image's loop device, if it is in use in any mount namespace.
@@ -154,7 +165,7 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// What volumes may still take: they leave the default eviction threshold, 5%, and a margin free.
-fn spare_bytes(disk: &StatVfs) -> u64 {
+pub(super) fn spare_bytes(disk: &StatVfs) -> u64 {
     let usable = disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail;
     let threshold = usable.saturating_mul(disk.f_frsize) / 20;
     let available = disk.f_bavail.saturating_mul(disk.f_frsize);

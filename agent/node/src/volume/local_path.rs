@@ -1,8 +1,10 @@
 //! This node's volumes of the provisioner `kijabi/local-path`: disk images, or plain directories.
 //!
-//! Owns: creating them, and removing them when their volume is deleted. Must not know: claims. The
+//! Owns: creating them, and discarding them when their volume is deleted. Must not know: claims. The
 //! volume's finalizer goes last, so that a volume is only gone when its data is; while the agent is
 //! down, both stay.
+
+mod discard;
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
@@ -23,12 +25,16 @@ use serde_json::json;
 
 use super::blocking;
 use super::disk_image::{self, DiskImage};
+use crate::limits::TRASH_SYNC_PERIOD;
 use crate::quantity::units;
 
 /// Annotation of a volume: [`PENDING`] from the provisioner, [`CREATED`] once the node has its data.
 const DATA: &str = "kijabi/data";
 const PENDING: &str = "pending";
 const CREATED: &str = "created";
+
+/// The bytes that a file or directory takes.
+type Measure = fn(&Path) -> u64;
 
 /// The volumes of one node.
 #[derive(Clone)]
@@ -76,6 +82,7 @@ impl LocalPath {
     ) -> Result<Option<PathBuf>, String> {
         let Some(path) = self.own(volume) else { return Ok(None) };
         let name = volume.metadata.name.as_deref().unwrap_or_default();
+        self.take_back(volume).await?;
         if !self.is_new(volume) {
             return match tokio::fs::try_exists(&path).await {
                 Ok(true) => Ok(Some(path)),
@@ -101,7 +108,7 @@ impl LocalPath {
     }
 
     /// Says where the folders are, and takes those away whose volumes are deleted, until `shutdown`.
-    pub(crate) async fn run(self, client: kube::Client, shutdown: Shutdown) {
+    pub(crate) async fn run(self, client: kube::Client, measure: Measure, shutdown: Shutdown) {
         let (cache, queue) = (Cache::<PersistentVolume>::new(&[]), Arc::new(WorkQueue::new()));
         cache.feed(&queue);
         let own = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", self.node));
@@ -109,10 +116,19 @@ impl LocalPath {
         spawn_watch("local-volumes", all.clone(), own, cache.clone(), shutdown.clone());
         let work = async {
             self.announce(&client).await;
+            let mut ticks = kijabi_common::clock::every(TRASH_SYNC_PERIOD);
             loop {
-                let key: Key = queue.next().await;
+                let key: Key = tokio::select! {
+                    key = queue.next() => key,
+                    _ = ticks.tick() => {
+                        if let Err(error) = self.sync_trash(&client).await {
+                            tracing::warn!(%error, "trash sync failed, retrying");
+                        }
+                        continue;
+                    }
+                };
                 let outcome = match cache.get(&key) {
-                    Some(volume) => self.follow(&all, &volume).await,
+                    Some(volume) => self.follow(&all, &volume, measure).await,
                     None => Ok(()),
                 };
                 queue.done(&key);
@@ -146,6 +162,7 @@ impl LocalPath {
         &self,
         volumes: &Api<PersistentVolume>,
         volume: &PersistentVolume,
+        measure: Measure,
     ) -> Result<(), String> {
         let finalizers = volume.metadata.finalizers.as_deref().unwrap_or_default();
         let is_due = volume.metadata.deletion_timestamp.is_some()
@@ -153,6 +170,7 @@ impl LocalPath {
             && phase_of(volume) != "Bound";
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         if !is_due {
+            self.take_back(volume).await?;
             let is_noted = annotation(&volume.metadata, DATA) == Some(CREATED);
             if !is_noted && self.own(volume).is_some_and(|path| path.exists()) {
                 note_created(volumes, name).await?;
@@ -162,15 +180,7 @@ impl LocalPath {
         let spec = volume.spec.as_ref();
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         if let Some(path) = self.own(volume).filter(|_| policy == Some("Delete")) {
-            let shown = path.display().to_string();
-            blocking(move || match remove(&path) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    Err(format!("{}: {error}", path.display()))
-                }
-                _ => Ok(()),
-            })
-            .await?;
-            tracing::info!(path = shown, "removed the data of a deleted volume");
+            self.discard(&volumes.clone().into_client(), name, path, measure).await?;
         }
         let mut freed = volume.clone();
         freed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
@@ -194,10 +204,6 @@ pub(super) fn enforced_bytes(volume: &PersistentVolume) -> Option<u64> {
     spec.local.as_ref()?.fs_type.as_ref()?;
     let bytes = units(spec.capacity.as_ref()?.get("storage")?);
     Some(bytes.map_or(u64::MAX, i64::unsigned_abs))
-}
-
-fn remove(path: &Path) -> std::io::Result<()> {
-    if path.is_file() { std::fs::remove_file(path) } else { std::fs::remove_dir_all(path) }
 }
 
 /// Everybody in a pod may write to the volume. Other users of the node do not get past `root`.

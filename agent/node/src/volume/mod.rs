@@ -22,6 +22,7 @@ pub(crate) mod propagation;
 mod sized;
 pub mod sub_path;
 mod tokens;
+pub(crate) mod trash;
 mod usage;
 
 use std::collections::BTreeMap;

@@ -186,6 +186,7 @@ impl Record {
         let mut end =
             End(self, if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
         if end.0.scope.level == Level::RequestResponse
+            && response.extensions().get::<crate::exchange::Confidential>().is_none()
             && response.body().size_hint().exact().is_some()
         {
             let object;

@@ -69,6 +69,8 @@ pub struct Bootstrap {
 struct Progress {
     has_policy: bool,
     has_defaults: bool,
+    /// Whether a new cluster gets a trash.
+    wants_trash: bool,
 }
 
 /// Why something is not in place.
@@ -84,10 +86,15 @@ impl Bootstrap {
     /// Puts everything there and keeps it until the shutdown, at which the server leaves the
     /// endpoints.
     pub async fn run(self, shutdown: Shutdown) {
+        self.run_with(false, shutdown).await;
+    }
+
+    /// The same; with `wants_trash` it turns the trash of a new cluster on.
+    pub(crate) async fn run_with(self, wants_trash: bool, shutdown: Shutdown) {
         let mut peers = Peers::new(&self.hostname, self.address, self.port);
         let mut servers = self.servers();
         let has_defaults = self.defaults == ClusterDefaults::Never;
-        let mut progress = Progress { has_defaults, ..Progress::default() };
+        let mut progress = Progress { has_defaults, wants_trash, ..Progress::default() };
         while !shutdown.is_triggered() {
             let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
                 Ok(()) => PERIOD,
@@ -141,6 +148,9 @@ impl Bootstrap {
         namespaces.into_iter().collect::<Result<(), _>>()?;
         // A new cluster has no pod that could come too early, and no webhook.
         let is_new = matches!(&plan, Some(Ok(policy::Plan::NewCluster { .. })));
+        if is_new && progress.wants_trash {
+            crate::history::trash::turn_on(&self.store).await?;
+        }
         let (at_once, servers) = if is_new { (servers, None) } else { (None, servers) };
         let service = async {
             service::ensure(&self.client, self.service_address, self.port).await?;

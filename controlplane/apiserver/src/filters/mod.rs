@@ -18,7 +18,7 @@ use kijabi_common::clock;
 use kijabi_common::panics::{self, Panic};
 use kijabi_common::tasks::Shutdown;
 
-use crate::audit::{Asked, Audit, Record};
+use crate::audit::{Asked, Audit, ClientAddress, Record};
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::body::RequestBody;
@@ -82,6 +82,7 @@ impl Filters {
         let accept = parts.headers.get(header::ACCEPT).cloned();
         let takes_gzip = compress::accepts_gzip(&parts.headers);
         let warnings = Warnings::default();
+        warnings.caller().address = parts.extensions.get::<ClientAddress>().map(|it| it.0);
         fill_in_host(&mut parts);
         let asked = self.audit.as_ref().map(|_| {
             let id = audit_id.to_str().unwrap_or_default();
@@ -212,6 +213,9 @@ impl Filters {
             Some(false) => Audited::Metadata,
             Some(true) => Audited::Object,
         });
+        if headers.contains_key(impersonation::USER) {
+            request.warnings.caller().impersonator = Some(user.name.clone());
+        }
         let own = trail.record.as_ref().map(|_| user.clone());
         let user =
             impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;

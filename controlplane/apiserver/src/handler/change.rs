@@ -176,8 +176,13 @@ impl Handlers {
             return Ok((Plan::Keep(new), Reservation::none()));
         }
         let (call, dry_run) = (change.call, change.options.dry_run);
+        let is_finished = is_finished(&call.kind, &new, old);
+        // A rewrite under a new encryption key loses nothing.
+        if !dry_run && (!stored.is_stale || new != *old) {
+            self.keep_secret(call, old, is_finished).await?;
+        }
         super::completion::begin_writes();
-        if is_finished(&call.kind, &new, old) {
+        if is_finished {
             let plan = if dry_run { Plan::DryRun(new) } else { Plan::Remove(new) };
             return Ok((plan, Reservation::none()));
         }

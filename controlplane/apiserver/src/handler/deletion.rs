@@ -133,6 +133,7 @@ impl Handlers {
             return Ok(Ok(object));
         }
         let key = Registry::key(&call.kind, &call.namespace, name)?;
+        self.keep_secret(call, &object, true).await?;
         super::completion::begin_writes();
         match self.registry().client().delete(&key, revision).await? {
             Cas::Done(revision) => {

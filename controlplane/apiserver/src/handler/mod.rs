@@ -49,7 +49,6 @@ use crate::authz::Authorizer;
 use crate::body::RequestBody;
 use crate::cache::Entry;
 use crate::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
-use crate::history;
 use crate::negotiate::Output;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
@@ -214,12 +213,26 @@ impl Handlers {
     }
 }
 
+impl Handlers {
+    /// Puts a Secret in the trash before it is deleted or overwritten.
+    async fn keep_secret(
+        &self,
+        call: &Call,
+        old: &Value,
+        is_deleted: bool,
+    ) -> Result<(), ApiError> {
+        let trash = self.registry().history().and_then(|kept| kept.trash.get());
+        match trash.filter(|_| call.kind.storage_prefix == "secrets") {
+            Some(trash) => Box::pin(trash.keep_secret(old, is_deleted, &call.warnings)).await,
+            None => Ok(()),
+        }
+    }
+}
+
 impl ResourceHandler for Handlers {
     fn handle(&self, request: ApiRequest) -> BoxFuture<'static, Response> {
         let handlers = self.clone();
-        let kept = self.registry().history();
-        let author =
-            kept.and_then(|_| history::author(&request.user, &request.info, &request.headers));
+        let author = self.registry().history().and_then(|kept| kept.authors.of(&request));
         let must_complete = completion::is_needed(&request.info);
         let work: BoxFuture<'static, Response> = Box::pin(on_behalf(author, async move {
             handlers.serve(request).await.unwrap_or_else(|error| exchange::error(&error))

@@ -71,15 +71,16 @@ impl Handlers {
     /// The history, if the right by which the request was authorized reaches back to `at`.
     async fn reading_for(&self, call: &Call, at: u64) -> Result<Reading, ApiError> {
         let recording = self.registry().history().ok_or_else(history::turned_off)?;
-        let reading = recording.read().await?;
-        if let Some(authorizer) = self.authorizer() {
-            let mut reach = Reach::new(recording, &reading, authorizer, &call.user);
-            if reach.since(&call.info).await?.is_some_and(|since| at < since) {
-                let namespace = &call.info.namespace;
-                let why =
-                    format!("rights in namespace {namespace:?} reach back only to its creation");
-                return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));
-            }
+        let Some(authorizer) = self.authorizer() else { return recording.read().await };
+        let reading = recording.read_as(authorizer, &call.user).await?;
+        if reading.is_local {
+            call.warnings.add(history::LOCAL);
+        }
+        let mut reach = Reach::new(recording, &reading, authorizer, &call.user);
+        if reach.since(&call.info).await?.is_some_and(|since| at < since) {
+            let namespace = &call.info.namespace;
+            let why = format!("rights in namespace {namespace:?} reach back only to its creation");
+            return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));
         }
         Ok(reading)
     }

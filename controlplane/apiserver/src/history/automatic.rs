@@ -2,6 +2,8 @@
 
 use kijabi_history::Author;
 
+use super::origin::{Origin, is_command};
+
 const COMPONENTS: [&str; 4] = ["apiserver", "kube-", "kijabi-", "node:"];
 /// How the names of controllers' service accounts in `kube-system` end. People keep accounts there, too.
 const CONTROLLERS: [&str; 8] = [
@@ -19,7 +21,7 @@ pub(super) fn is_automatic(author: &Author) -> bool {
     // A controller manager may run with a person's kubeconfig, as in a test cluster. Kubernetes' names
     // itself; ours sends no user agent, unlike the tools with which people scale.
     if author.client.starts_with("kube-controller-manager/")
-        || author.client.is_empty() && author.subresource == "scale"
+        || Origin::of(author).program.is_empty() && author.subresource == "scale"
     {
         return true;
     }
@@ -32,4 +34,13 @@ pub(super) fn is_automatic(author: &Author) -> bool {
         || account.starts_with("kube-system:kijabi-")
         || account.starts_with("kube-system:")
             && CONTROLLERS.iter().any(|end| account.ends_with(end))
+}
+
+/// Whether a person or their script asked, rather than an operator or one of Kijabi's own commands.
+pub(super) fn is_manual(author: &Author) -> bool {
+    let program = Origin::of(author).program;
+    let is_account = author.user.starts_with("system:");
+    !is_automatic(author)
+        && (is_command(program)
+            || !is_account && !program.is_empty() && !program.starts_with("kijabi"))
 }

@@ -12,7 +12,7 @@ use crate::storage::{Client, Revision, decode, split_key};
 
 pub(super) const NAMESPACES: &str = "namespaces";
 const LEASES: &str = "leases";
-const SECRETS: &str = "secrets";
+pub(super) const SECRETS: &str = "secrets";
 const NODES: &str = "minions";
 
 /// The object at a key of the store, if its changes are kept.
@@ -58,6 +58,7 @@ pub(super) fn kept<'a>(id: &ObjectId, object: &'a [u8]) -> &'a [u8] {
 pub(crate) fn refuse_if_not_kept(kind: &Kind) -> Result<(), ApiError> {
     match kind.storage_prefix {
         SECRETS => Err("of Secrets the history keeps only who changed them and when".to_owned()),
+        "" if kind.group == "metrics.k8s.io" => Err("the history does not keep metrics".to_owned()),
         "" | LEASES => Err(format!("the history does not keep {}", kind.plural)),
         _ => Ok(()),
     }

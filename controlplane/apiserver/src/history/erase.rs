@@ -103,17 +103,26 @@ pub(super) fn select(
 
 /// Erases what [`select`] found, and waits for this server's recorder.
 pub(super) async fn run(recording: &Recording, levels: &[Vec<Candidate>]) -> Result<(), ApiError> {
-    let seconds = recording.config.retention.as_secs().min(1 << 32) as i64 + 1;
-    let lease = recording.client.grant_lease(seconds).await?;
     for (depth, level) in levels.iter().enumerate().rev() {
         // Another server's history may begin earlier, and have a past of the named object.
-        let due: Vec<_> = level.iter().filter(|it| it.has_past || depth == 0).collect();
-        for part in due.chunks(HISTORY_ERASURES_AT_ONCE) {
-            let writes: Vec<_> = part.iter().map(|it| mark(recording, &it.id, lease)).collect();
-            try_join_all(writes).await?;
-        }
+        let due = level.iter().filter(|it| it.has_past || depth == 0);
+        let due: Vec<_> = due.map(|it| it.id.clone()).collect();
+        mark_all(recording, &due).await?;
     }
     recording.read().await.map(drop)
+}
+
+pub(super) async fn mark_all(recording: &Recording, ids: &[ObjectId]) -> Result<(), ApiError> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let seconds = recording.config.retention.as_secs().min(1 << 32) as i64 + 1;
+    let lease = recording.client.grant_lease(seconds).await?;
+    for part in ids.chunks(HISTORY_ERASURES_AT_ONCE) {
+        let writes: Vec<_> = part.iter().map(|id| mark(recording, id, lease)).collect();
+        try_join_all(writes).await?;
+    }
+    Ok(())
 }
 
 async fn mark(recording: &Recording, id: &ObjectId, lease: i64) -> Result<(), ApiError> {

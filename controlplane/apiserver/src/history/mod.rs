@@ -3,26 +3,33 @@
 //! `recorder` follows the store, `relist` and `peers` close what it missed, `routes` and the handlers'
 //! `past` read. No write of the cluster ever waits for any of this. See docs/design/history.md.
 
+mod authors;
 mod automatic;
 mod content;
 mod erase;
+mod erase_text;
+mod origin;
 mod peers;
 mod reach;
 mod recorder;
 mod relist;
 mod routes;
+mod sieve;
+pub(crate) mod trash;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{HeaderMap, header};
 use kijabi_common::{clock, tasks};
-use kijabi_history::{Author, History, Summary};
+use kijabi_history::{History, Summary};
 use tokio::sync::watch;
 
-use crate::limits::{HISTORY_CLIENT_BYTES_MAX, HISTORY_CLOCK_SKEW_MS, HISTORY_WAIT_MAX};
-use crate::request::RequestInfo;
+use crate::authz::Authorizer;
+use crate::limits::{
+    HISTORY_CLOCK_SKEW_MS, HISTORY_QUORUM_WAIT, HISTORY_QUORUM_WAIT_AGAIN, HISTORY_WAIT_MAX,
+};
 use crate::status::ApiError;
 use crate::storage::{AUTHOR_KEY, Client, Key};
 use crate::user::User;
@@ -32,6 +39,10 @@ pub(crate) use peers::Peers;
 pub(crate) use reach::Reach;
 pub(crate) use recorder::Recorder;
 pub use routes::HistoryRoutes;
+
+/// The warning of an answer for which the store could not be asked.
+pub(crate) const LOCAL: &str = "the store does not answer, and may have no quorum: this is one \
+    server's copy of the history, which may lack the newest changes";
 
 /// Where the history is kept, and how much of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +81,10 @@ pub(crate) struct Recording {
     config: HistoryConfig,
     client: Client,
     progress: watch::Sender<Progress>,
+    /// Whether the last read waited for the store in vain.
+    is_cut_off: AtomicBool,
+    pub(crate) authors: authors::Authors,
+    pub(crate) trash: OnceLock<Arc<trash::Trash>>,
 }
 
 /// The history as one request reads it.
@@ -79,6 +94,8 @@ pub(crate) struct Reading {
     /// While nothing is recorded, its last gap reaches to `now`.
     summary: Summary,
     now: u64,
+    /// Whether the store could not say how far it should reach.
+    pub(crate) is_local: bool,
     stopped: Option<String>,
 }
 
@@ -91,13 +108,45 @@ impl Recording {
             config: config.clone(),
             client: client.clone(),
             progress: watch::Sender::default(),
+            is_cut_off: AtomicBool::new(false),
+            authors: authors::Authors::default(),
+            trash: OnceLock::new(),
         }))
     }
 
     /// The history, once it has every write that was acknowledged before now.
     pub(crate) async fn read(&self) -> Result<Reading, ApiError> {
+        self.read_up_to(self.written().await?).await
+    }
+
+    /// The same, but an administrator gets it as it is while the store does not answer. Others do
+    /// not: their rights may have been revoked where the quorum is.
+    pub(crate) async fn read_as(
+        &self,
+        authorizer: &Authorizer,
+        user: &User,
+    ) -> Result<Reading, ApiError> {
+        let is_cut_off = self.is_cut_off.load(Ordering::Relaxed);
+        let patience = if is_cut_off { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
+        let written =
+            tokio::time::timeout(patience, self.written()).await.ok().and_then(Result::ok);
+        self.is_cut_off.store(written.is_none(), Ordering::Relaxed);
+        if let Some(written) = written {
+            self.read_up_to(written).await
+        } else if authorizer.allows(user, &routes::right("*", "*", "*", "", "")).await? {
+            Ok(Reading { is_local: true, ..self.read_up_to(0).await? })
+        } else {
+            self.read().await
+        }
+    }
+
+    /// The revision of the last write that has an author.
+    async fn written(&self) -> Result<i64, ApiError> {
         let (note, _) = self.client.get(&Key::plain(AUTHOR_KEY)).await?;
-        let written = note.map_or(1, |note| note.revision.0);
+        Ok(note.map_or(1, |note| note.revision.0))
+    }
+
+    async fn read_up_to(&self, written: i64) -> Result<Reading, ApiError> {
         let mut progress = self.progress.subscribe();
         let wait = progress.wait_for(|now| now.revision >= written || now.stopped.is_some());
         let found = tokio::time::timeout(HISTORY_WAIT_MAX, wait).await.ok().and_then(Result::ok);
@@ -113,7 +162,7 @@ impl Recording {
         if stopped.is_some() {
             summary.gaps.push(kijabi_history::Gap { from: summary.time, to: now });
         }
-        Ok(Reading { history, summary, now, stopped })
+        Ok(Reading { history, summary, now, is_local: false, stopped })
     }
 }
 
@@ -162,25 +211,6 @@ impl Reading {
 /// The answer of a server without a history.
 pub(crate) fn turned_off() -> ApiError {
     ApiError::unknown_resource().saying("the history is turned off on this API server", "NotFound")
-}
-
-/// Who asks for this request's writes, unless it makes none that are kept.
-pub(crate) fn author(user: &User, info: &RequestInfo, headers: &HeaderMap) -> Option<Author> {
-    if info.is_read_only()
-        || (&*info.api_group, &*info.resource) == ("coordination.k8s.io", "leases")
-    {
-        return None;
-    }
-    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-    // Such a header is ASCII, so any length ends at a character.
-    let program = agent.unwrap_or_default().split(' ').next().unwrap_or_default();
-    Some(Author {
-        time: 0,
-        user: user.name.clone(),
-        client: program[..program.len().min(HISTORY_CLIENT_BYTES_MAX)].to_owned(),
-        verb: info.verb.to_owned(),
-        subresource: info.subresource.clone(),
-    })
 }
 
 /// A time as the history's answers have it.

@@ -99,6 +99,8 @@ impl Recorder {
         let Recording { client, progress, directory, .. } = &*self.recording;
         let history = self.open().await?;
         check_space(directory)?;
+        // Before anything is written by this boot's clock.
+        self.upkeep(&history, clock::wall_ms(), 0).await?;
         let recorded = || history.summary(clock::wall_ms()).map(|summary| summary.revision);
         let mut has_asked = !self.recording.config.asks_peers;
         loop {
@@ -120,7 +122,7 @@ impl Recorder {
     }
 
     async fn open(&self) -> Result<Arc<History>, Failure> {
-        let Recording { client, progress, directory, config } = &*self.recording;
+        let Recording { client, progress, directory, config, .. } = &*self.recording;
         let open = progress.borrow().history.clone();
         if let Some(history) = open {
             return Ok(history);
@@ -152,7 +154,7 @@ impl Recorder {
         // As a stream, so that a wait that is given up loses nothing.
         let next = |mut feed: Feed| async { Some((feed.next().await, feed)) };
         let mut feed = pin!(futures::stream::unfold(feed, next));
-        let (mut upkeep_due, mut settle_at) = (0, None);
+        let (mut last_upkeep, mut settle_at) = ((0, clock::now()), None);
         loop {
             let mut all = FeedItem::default();
             let (mut bytes, mut item) = (0, settling(history, &mut settle_at, feed.next()).await?);
@@ -175,18 +177,31 @@ impl Recorder {
                 item = tokio::time::timeout_at(deadline, feed.next()).await.ok().flatten();
             }
             let (now, revision) = (clock::wall_ms(), all.revision.0.max(from));
-            let is_upkeep = now >= upkeep_due;
+            let is_upkeep = now.abs_diff(last_upkeep.0) >= HISTORY_UPKEEP_MS;
             if is_upkeep {
-                upkeep_due = now + HISTORY_UPKEEP_MS;
+                let (_, since) = std::mem::replace(&mut last_upkeep, (now, clock::now()));
+                self.upkeep(history, now, since.elapsed().as_millis() as u64).await?;
             }
             // An idle cluster renews Leases all the time: that alone writes nothing.
             if is_upkeep || !all.changes.is_empty() {
                 check_space(&self.recording.directory)?;
                 let (history, end) = (history.clone(), Position { time: now, revision });
-                tasks::blocking(move || write(&history, &all.changes, end, is_upkeep)).await??;
+                tasks::blocking(move || write(&history, &all.changes, end)).await??;
             }
             self.advance(revision);
         }
+    }
+
+    /// Drops what has expired, as far as the clock can be believed.
+    async fn upkeep(&self, history: &Arc<History>, now: u64, elapsed: u64) -> Result<(), Failure> {
+        let history = history.clone();
+        let expiring = tasks::blocking(move || {
+            let trusted = history.check_clock(now, elapsed)?;
+            history.expire(trusted).map(|()| trusted)
+        });
+        let trusted = expiring.await??;
+        self.recording.trash.get().inspect(|trash| trash.set_time(trusted));
+        Ok(())
     }
 
     fn advance(&self, revision: i64) {
@@ -225,7 +240,6 @@ fn write(
     history: &History,
     changes: &[KeyEvent],
     end: Position,
-    is_upkeep: bool,
 ) -> Result<(), kijabi_history::Error> {
     let mut batch = history.batch();
     let (mut parts, mut ids) = (changes.chunks(HISTORY_READ_AHEAD_MAX), VecDeque::new());
@@ -257,9 +271,6 @@ fn write(
     }
     batch.advance(end, end.time, None);
     batch.commit()?;
-    if is_upkeep {
-        history.expire(end.time)?;
-    }
     history.trim()?;
     let bytes = history.summary(end.time).map_or(0, |summary| summary.bytes);
     BYTES.iter().for_each(|gauge| gauge.set(bytes as i64));

@@ -3,12 +3,12 @@
 //! Any authenticated user reaches these. What is shown of an object is decided here, by the rights on
 //! that object.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use kijabi_common::tasks;
 use kijabi_history::{Found, Gap, ObjectId, Operation, Position, Query};
 use kijabi_meta::catalogue::Catalogue;
@@ -17,14 +17,17 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::automatic::is_automatic;
-use super::content::{object_of, resource_of};
+use super::content::{NAMESPACES, SECRETS, object_of, resource_of};
+use super::origin::Origin;
 use super::reach::{NEVER, Reach};
 use super::recorder::ERASED;
-use super::{Reading, Recording, erase, parse_time, text, turned_off};
+use super::sieve::Sieve;
+use super::{LOCAL, Reading, Recording, authors, erase, parse_time, text, turned_off};
 use crate::authz::Authorizer;
 use crate::body;
-use crate::exchange::{self, Response};
+use crate::exchange::{self, ApiRequest, Response};
 use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
+use crate::loopback::Loopback;
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
@@ -33,44 +36,57 @@ use crate::user::User;
 
 pub(super) const DUMP_PATH: &str = "/history/dump";
 const CHANGES_PATH: &str = "/history/changes";
+const TRASH_PATH: &str = "/history/trash";
 /// The group of the rights that the history has of its own.
-const GROUP: &str = "history.kijabi.io";
+pub(super) const GROUP: &str = "history.kijabi.io";
 
 /// Answers below `/history`.
 #[derive(Clone, Debug)]
 pub struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
+    pub(crate) loopback: Loopback,
     pub(crate) authorizer: Authorizer,
 }
 
 impl HistoryRoutes {
     /// Whether a request is for one of these paths.
     pub(crate) fn answers(info: &RequestInfo) -> bool {
-        matches!(info.path.as_str(), "/history" | CHANGES_PATH | DUMP_PATH)
+        matches!(info.path.as_str(), "/history" | CHANGES_PATH | DUMP_PATH | TRASH_PATH)
     }
 
-    pub(crate) async fn answer(
-        &self,
-        user: &User,
-        info: &RequestInfo,
-        headers: &HeaderMap,
-    ) -> Result<Response, ApiError> {
+    pub(crate) async fn answer(&self, request: ApiRequest) -> Result<Response, ApiError> {
         let recording = self.registry.history().ok_or_else(turned_off)?;
+        let author = recording.authors.of(&request);
+        let ApiRequest { user, info, body, .. } = request;
+        let (user, info) = (&user, &info);
         let answer = match (info.verb, info.path.as_str()) {
+            (_, TRASH_PATH) => {
+                self.trash(recording.trash.get().ok_or_else(turned_off)?, user, info).await?
+            }
             ("get", DUMP_PATH) => return self.dump(recording, user).await,
             ("get", CHANGES_PATH) => self.changes(recording, user, info).await?,
-            ("get", _) => extent(recording, &recording.read().await?),
+            ("get", _) => extent(recording, &recording.read_as(&self.authorizer, user).await?),
             ("delete", CHANGES_PATH) if info.at.is_none() => {
-                let erasing = self.erase(recording, user, info);
-                on_behalf(super::author(user, info, headers), erasing).await?
+                let body: Value =
+                    serde_json::from_slice(&body::read(body).await?).unwrap_or_default();
+                match body["text"].as_str() {
+                    Some(text) => {
+                        on_behalf(author, self.erase_text(recording, user, info, text)).await?
+                    }
+                    None => on_behalf(author, self.erase(recording, user, info)).await?,
+                }
             }
             _ => return Err(ApiError::method_not_allowed()),
         };
-        Ok(exchange::json(StatusCode::OK, &answer))
+        let mut response = exchange::json(StatusCode::OK, &answer);
+        if info.path == TRASH_PATH {
+            response.extensions_mut().insert(exchange::Confidential);
+        }
+        Ok(response)
     }
 
     /// The resource, namespace and name that the parameters give; each may be empty.
-    fn subject(&self, info: &RequestInfo) -> Result<ObjectId, ApiError> {
+    pub(super) fn subject(&self, info: &RequestInfo) -> Result<ObjectId, ApiError> {
         let given = |name| info.query.get(name).unwrap_or_default().to_owned();
         let mut id = ObjectId {
             resource: given("resource"),
@@ -125,13 +141,20 @@ impl HistoryRoutes {
         if is_named || !subject.resource.is_empty() && !subject.namespace.is_empty() {
             self.authorizer.authorize(user, &reading_right(&catalogue, &subject)).await?;
         }
-        let reading = recording.read().await?;
+        let sieve = Sieve::of(info, user).map_err(ApiError::bad_request)?;
+        let asks_author = !sieve.user.is_empty() && sieve.user != user.name;
+        if asks_author {
+            let authors = right("get", GROUP, "authors", &subject.namespace, "");
+            self.authorizer.authorize(user, &authors).await?;
+        }
+        let reading = recording.read_as(&self.authorizer, user).await?;
         let begins = if subject.namespace.is_empty() {
             reading.summary.begins
         } else {
             reading.begins(&subject.namespace)
         };
-        let query = Query { since: query.since.max(reading.summary.begins), ..query };
+        let since = query.since.max(authors::start_of(&sieve.action).unwrap_or(0));
+        let query = Query { since: since.max(reading.summary.begins), ..query };
         let (authorizer, reader, kinds) =
             (self.authorizer.clone(), user.clone(), catalogue.clone());
         let runtime = tokio::runtime::Handle::current();
@@ -143,16 +166,18 @@ impl HistoryRoutes {
                     runtime.block_on(authorizer.allows(&reader, &right)).unwrap_or(false)
                 };
                 let mut listable = HashMap::new();
-                history.changes(&query, &mut |id| {
+                let mut is_wanted = |id: &ObjectId| {
                     let all = || ObjectId { name: String::new(), ..id.clone() };
                     is_named
                         || (subject.resource.is_empty() || subject.resource == id.resource)
                             && *listable.entry(all()).or_insert_with_key(may_list)
-                })
+                };
+                history.changes_where(&query, &mut is_wanted, &|change| sieve.passes(change))
             })
             .await?;
         let reach = Reach::new(recording, &reading, &self.authorizer, user);
-        let shown = self.within_reach(reach, user, page.found, is_named).await?;
+        let mut shown = self.within_reach(reach, user, page.found, is_named).await?;
+        shown.retain(|(_, with_author)| *with_author || !asks_author);
         let items = tasks::blocking(move || {
             let items =
                 shown.into_iter().map(|(found, with_author)| item(&catalogue, found, with_author));
@@ -162,6 +187,9 @@ impl HistoryRoutes {
         answer["items"] = items.await.map_err(ApiError::internal)?;
         if let Some(Position { time, revision }) = page.next {
             answer["continue"] = format!("{time}-{revision}").into();
+        }
+        if reading.is_local {
+            answer["warning"] = LOCAL.into();
         }
         Ok(answer)
     }
@@ -215,6 +243,7 @@ impl HistoryRoutes {
         let (reading, catalogue) = (recording.read().await?, self.registry.catalogue());
         let since = Reach::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
         let (kinds, with_dependents) = (catalogue.clone(), info.query.flag("dependents"));
+        let scope = if id.resource == NAMESPACES { &id.name } else { &id.namespace }.clone();
         let levels = reading
             .with(move |history| {
                 erase::select(history, &kinds, &id, with_dependents, since.unwrap_or(0))
@@ -222,6 +251,16 @@ impl HistoryRoutes {
             .await?;
         if levels.is_empty() {
             return Err(ApiError::unknown_resource().saying("the history has no such object", ""));
+        }
+        let mut emptied = 0;
+        if let Some(trash) = recording.trash.get() {
+            let ids: HashSet<_> = levels.iter().flatten().map(|it| &it.id).collect();
+            for item in trash.list(SECRETS, &scope).await? {
+                if item.label.time >= since.unwrap_or(0) && ids.contains(&item.label.object()) {
+                    trash.remove(&item).await?;
+                    emptied += 1;
+                }
+            }
         }
         erase::run(recording, &levels).await?;
         let count = |holds: fn(&erase::Candidate) -> bool| {
@@ -234,7 +273,7 @@ impl HistoryRoutes {
         let (erased, existing) = (count(|it| it.has_past), count(|it| it.exists));
         Ok(json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
-            "erased": erased, "existing": existing,
+            "erased": erased, "existing": existing, "trash": emptied,
         }))
     }
 
@@ -269,7 +308,7 @@ impl Write for Piped {
     }
 }
 
-fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
+pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
     let given = |name| info.query.get(name).filter(|value| !value.is_empty());
     let time = |name| given(name).map(parse_time).transpose();
     let until = time("until")?.into_iter().chain(info.at).min();
@@ -295,7 +334,7 @@ fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
     })
 }
 
-fn right(
+pub(super) fn right(
     verb: &'static str,
     group: &str,
     resource: &str,
@@ -322,7 +361,7 @@ fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
 }
 
 /// `deployments.apps`.
-fn resource_name(catalogue: &Catalogue, id: &ObjectId) -> String {
+pub(super) fn resource_name(catalogue: &Catalogue, id: &ObjectId) -> String {
     match resource_of(catalogue, id) {
         ("", plural, _) => plural.to_owned(),
         (group, plural, _) => format!("{plural}.{group}"),
@@ -353,9 +392,16 @@ fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
         if is_automatic(&author) {
             item["automatic"] = true.into();
         }
-        (item["verb"], item["subresource"]) = (author.verb.into(), author.subresource.into());
+        (item["verb"], item["subresource"]) = (json!(author.verb), json!(author.subresource));
+        let Origin { program, action, impersonator } = Origin::of(&author);
+        if !action.is_empty() {
+            item["action"] = action.into();
+        }
         if with_author {
-            (item["user"], item["client"]) = (author.user.into(), author.client.into());
+            (item["user"], item["client"]) = (json!(author.user), program.into());
+            if !impersonator.is_empty() {
+                item["impersonator"] = impersonator.into();
+            }
         }
     }
     for (side, state) in [("before", found.before), ("after", found.after)] {
@@ -372,7 +418,10 @@ fn gaps(gaps: &[Gap]) -> Value {
     gaps.iter().map(|gap| json!({"from": text(gap.from), "to": text(gap.to)})).collect()
 }
 
-fn extent(recording: &Recording, Reading { summary, now, stopped, .. }: &Reading) -> Value {
+fn extent(
+    recording: &Recording,
+    Reading { summary, now, stopped, is_local, .. }: &Reading,
+) -> Value {
     let mut extent = json!({
         "begins": text(summary.begins),
         "now": text(*now),
@@ -381,6 +430,9 @@ fn extent(recording: &Recording, Reading { summary, now, stopped, .. }: &Reading
         "budgetBytes": recording.config.budget_bytes,
         "retentionSeconds": recording.config.retention.as_secs(),
     });
+    if *is_local {
+        extent["warning"] = LOCAL.into();
+    }
     if let Some(why) = stopped {
         extent["stopped"] = why.as_str().into();
     }

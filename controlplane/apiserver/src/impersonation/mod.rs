@@ -14,7 +14,7 @@ use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::user::{ANONYMOUS, AUTHENTICATED, SERVICE_ACCOUNTS, UNAUTHENTICATED, User};
 
-const USER: &str = "impersonate-user";
+pub(crate) const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";
 const GROUP: &str = "impersonate-group";
 const EXTRA_PREFIX: &str = "impersonate-extra-";

@@ -26,6 +26,7 @@ pub(crate) use compactor::{FIRST, is_new};
 pub use compactor::{history, run_compactor};
 pub use encoded::{EncodedObject, ManagedFields};
 pub use encryption::Encryption;
+pub(crate) use encryption::cipher::{Cipher, CipherKind};
 pub(crate) use encryption::split_key;
 pub use error::StoreError;
 pub use key::{Key, KeyRange};

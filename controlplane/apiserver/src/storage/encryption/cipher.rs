@@ -18,7 +18,7 @@ const FITS: &str = "the lengths were checked and an object is not that large";
 
 /// Which cipher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CipherKind {
+pub(crate) enum CipherKind {
     /// AES-CBC, which does not notice changes of what is stored.
     Cbc,
     /// AES-GCM, bound to the object's key in the store.
@@ -28,7 +28,7 @@ pub(super) enum CipherKind {
 }
 
 /// A cipher with its key.
-pub(super) enum Cipher {
+pub(crate) enum Cipher {
     /// AES-CBC.
     Plain(Vec<u8>),
     /// One that notices changes.
@@ -42,7 +42,7 @@ pub(super) enum Cipher {
 }
 
 /// A cipher with a tag that stands apart.
-pub(super) trait Detached: Send + Sync {
+pub(crate) trait Detached: Send + Sync {
     /// Encrypts in place and gives the tag.
     fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8>;
 
@@ -76,7 +76,7 @@ fn random(bytes: usize) -> Vec<u8> {
 
 impl Cipher {
     /// A key whose length fits the cipher: 16, 24 or 32 bytes for AES, 32 for the other.
-    pub(super) fn new(kind: CipherKind, key: &[u8]) -> Self {
+    pub(crate) fn new(kind: CipherKind, key: &[u8]) -> Self {
         let cipher: Box<dyn Detached> = match (kind, key.len()) {
             (CipherKind::Cbc, _) => return Self::Plain(key.to_vec()),
             (CipherKind::Gcm, 16) => {
@@ -96,7 +96,7 @@ impl Cipher {
     }
 
     /// Encrypts what is to be stored at `place`.
-    pub(super) fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
+    pub(crate) fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
         match self {
             Self::Plain(key) => {
                 let iv = random(IV_BYTES);
@@ -127,7 +127,7 @@ impl Cipher {
     }
 
     /// What was stored at `place`; `None` if it was not written with this key.
-    pub(super) fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Plain(key) => {
                 let (iv, sealed) = stored.split_at_checked(IV_BYTES)?;

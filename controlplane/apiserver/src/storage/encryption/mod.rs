@@ -4,7 +4,7 @@
 //! read the same store. The first provider of a resource writes, all of them read; an object that another one has
 //! written is written anew with its next update, even if nothing changes. Must not know: what an object means.
 
-mod cipher;
+pub(super) mod cipher;
 mod file;
 mod kms;
 

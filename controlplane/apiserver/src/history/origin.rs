@@ -1,0 +1,30 @@
+//! Where a write comes from: its program, the action that it is a part of, and an impersonator.
+//!
+//! All three are kept in the author's `client`, separated by spaces, which no program's name has.
+//! Servers of earlier releases so record them unchanged.
+
+use kijabi_history::Author;
+
+pub(super) struct Origin<'a> {
+    pub(super) program: &'a str,
+    pub(super) action: &'a str,
+    pub(super) impersonator: &'a str,
+}
+
+impl<'a> Origin<'a> {
+    pub(super) fn of(author: &'a Author) -> Self {
+        let mut parts = author.client.splitn(3, ' ');
+        let [program, action, impersonator] = std::array::from_fn(|_| parts.next().unwrap_or(""));
+        Self { program, action, impersonator }
+    }
+
+    pub(super) fn encode(&self) -> String {
+        format!("{} {} {}", self.program, self.action, self.impersonator).trim_end().to_owned()
+    }
+}
+
+/// Whether each run of the program is one action.
+pub(super) fn is_command(program: &str) -> bool {
+    let name = program.split(['/', '.']).next().unwrap_or_default();
+    name.starts_with("kubectl") || name.eq_ignore_ascii_case("helm")
+}

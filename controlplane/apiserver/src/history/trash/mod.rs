@@ -1,0 +1,254 @@
+//! The trash: Secrets that were deleted or overwritten, and the objects of deleted local volumes,
+//! whose data their nodes keep.
+//!
+//! Items are keys of the store that no recorder reads. A value is a line of JSON, then the object,
+//! encrypted as it was at rest and again with a key derived from the service account signing key.
+//! An item is written before its object goes, so no crash loses both.
+
+mod routes;
+mod sweep;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use kijabi_common::clock;
+use kijabi_history::ObjectId;
+use parking_lot::Mutex;
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use super::content::{NAMESPACES, SECRETS, key_of};
+use crate::exchange::Warnings;
+use crate::limits::{TRASH_BYTES_MAX, TRASH_SECONDS_DEFAULT};
+use crate::status::ApiError;
+use crate::storage::{
+    Cas, Cipher, CipherKind, Client, Key, KeyRange, LeasePool, Pages, Revision, StoreError, encode,
+};
+
+const VOLUMES: &str = "persistentvolumes";
+/// Its value is a number of seconds. Without it the trash is off.
+const RETENTION_KEY: &str = "/registry/kijabi-trash/retention";
+/// Deleting one of these revokes it, which must be final.
+const TOKENS: [&str; 2] = ["kubernetes.io/service-account-token", "bootstrap.kubernetes.io/token"];
+
+/// What is known of an item without the key.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Label {
+    /// Unique in its resource and namespace.
+    id: String,
+    resource: String,
+    /// Of a volume, its claim's.
+    namespace: String,
+    /// Empty if that namespace was gone.
+    namespace_uid: String,
+    name: String,
+    /// The object's resource version.
+    revision: i64,
+    pub(super) time: u64,
+    expires: u64,
+    bytes: u64,
+    overwritten: bool,
+    /// The UIDs of a Secret's owners.
+    owners: Vec<String>,
+    claim: String,
+    node: String,
+}
+
+impl Label {
+    fn key(&self) -> Result<Key, StoreError> {
+        Key::object(&prefix(&self.resource), &self.namespace, &self.id)
+    }
+
+    pub(super) fn object(&self) -> ObjectId {
+        let Self { resource, namespace, name, .. } = self.clone();
+        ObjectId { resource, namespace, name }
+    }
+}
+
+pub(super) struct Item {
+    pub(super) label: Label,
+    revision: Revision,
+    sealed: Bytes,
+}
+
+#[derive(Debug)]
+pub(crate) struct Trash {
+    client: Client,
+    cipher: Cipher,
+    /// For the retention that they were made for. They end items also if no server sweeps any more.
+    leases: Mutex<(u64, Arc<LeasePool>)>,
+    /// Bytes that this server has added since its last sweep.
+    added: AtomicU64,
+    has_grown: Notify,
+    /// The time as far as the history believes the clock.
+    time: AtomicU64,
+}
+
+fn field<'a>(object: &'a Value, name: &str) -> &'a str {
+    object[name].as_str().unwrap_or_default()
+}
+
+fn prefix(resource: &str) -> String {
+    format!("kijabi-trash/{resource}")
+}
+
+/// Gives a new cluster its trash.
+pub(crate) async fn turn_on(store: &Client) -> Result<(), StoreError> {
+    let seconds = TRASH_SECONDS_DEFAULT.to_string().into_bytes();
+    store.create(&Key::plain(RETENTION_KEY), seconds, 0).await.map(drop)
+}
+
+impl Trash {
+    pub(crate) fn new(client: &Client, signing_key: &str) -> Arc<Self> {
+        let salt = hmac::Key::new(hmac::HMAC_SHA256, b"kijabi trash 1");
+        let key = hmac::sign(&salt, signing_key.split_whitespace().collect::<String>().as_bytes());
+        Arc::new(Self {
+            client: client.clone(),
+            cipher: Cipher::new(CipherKind::Gcm, key.as_ref()),
+            leases: Mutex::new((0, Arc::new(LeasePool::new(0)))),
+            added: AtomicU64::new(0),
+            has_grown: Notify::new(),
+            time: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn set_time(&self, time: u64) {
+        self.time.store(time, Ordering::Relaxed);
+    }
+
+    /// In seconds; 0 while the trash is off.
+    async fn retention(&self) -> Result<u64, StoreError> {
+        let (record, _) = self.client.get(&Key::plain(RETENTION_KEY)).await?;
+        Ok(record.and_then(|it| serde_json::from_slice(&it.value).ok()).unwrap_or(0))
+    }
+
+    /// The metadata of a namespace; null if there is none.
+    async fn namespace(&self, name: &str) -> Result<Value, StoreError> {
+        let (record, _) = self.client.get(&Key::object(NAMESPACES, "", name)?).await?;
+        Ok(record.map(|it| it.object()).transpose()?.unwrap_or_default()["metadata"].clone())
+    }
+
+    /// Keeps a Secret that is about to go. A full store only warns: deleting is how to make room.
+    pub(crate) async fn keep_secret(
+        &self,
+        secret: &Value,
+        is_deleted: bool,
+        warnings: &Warnings,
+    ) -> Result<(), ApiError> {
+        let meta = &secret["metadata"];
+        let (namespace, name) = (field(meta, "namespace"), field(meta, "name"));
+        let has_cluster_keys =
+            namespace == "kube-system" && (name.starts_with("kijabi-") || name == "kubeadm-certs");
+        if has_cluster_keys || TOKENS.contains(&field(secret, "type")) {
+            return Ok(());
+        }
+        let label = Label {
+            id: format!("{}-{}", field(meta, "uid"), field(meta, "resourceVersion")),
+            resource: SECRETS.into(),
+            namespace: namespace.into(),
+            overwritten: !is_deleted,
+            owners: crate::objects::items(&meta["ownerReferences"])
+                .iter()
+                .map(|it| field(it, "uid").into())
+                .collect(),
+            ..Label::default()
+        };
+        match self.keep(label, secret).await {
+            Err(error @ (StoreError::Unavailable(_) | StoreError::TimedOut)) => {
+                return Err(error.into());
+            }
+            Err(error) => warnings.add(format!("Secret {name} is not kept in the trash: {error}")),
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Completes the label and writes the item, unless the trash is off.
+    async fn keep(&self, mut label: Label, object: &Value) -> Result<Option<Label>, StoreError> {
+        let seconds @ 1.. = self.retention().await? else { return Ok(None) };
+        let (meta, namespace) = (&object["metadata"], self.namespace(&label.namespace).await?);
+        // A volume outlives its namespace, whose name may be another tenant's by now.
+        if label.resource == SECRETS
+            || field(&namespace, "creationTimestamp") <= field(meta, "creationTimestamp")
+        {
+            label.namespace_uid = field(&namespace, "uid").into();
+        }
+        label.name = field(meta, "name").into();
+        label.revision = field(meta, "resourceVersion").parse().unwrap_or(0);
+        label.time = clock::wall_ms();
+        label.expires = label.time + seconds * 1_000;
+        let (key, at_rest) =
+            (label.key()?, self.client.seal(|| key_of(&label.object()), encode(object))?);
+        let sealed = self.cipher.seal(&key.bytes(), &at_rest);
+        if label.resource == SECRETS {
+            label.bytes = (sealed.len() + serde_json::json!(label).to_string().len()) as u64;
+        }
+        let value = [serde_json::json!(label).to_string().as_bytes(), b"\n", &sealed].concat();
+        let lease = self.leases(seconds).lease(&self.client).await?;
+        self.put(&key, &value, lease).await?;
+        if self.added.fetch_add(value.len() as u64, Ordering::Relaxed) > TRASH_BYTES_MAX / 8 {
+            self.has_grown.notify_one();
+        }
+        Ok(Some(label))
+    }
+
+    fn leases(&self, seconds: u64) -> Arc<LeasePool> {
+        let mut leases = self.leases.lock();
+        if leases.0 != seconds {
+            *leases = (seconds, Arc::new(LeasePool::new(seconds as i64)));
+        }
+        leases.1.clone()
+    }
+
+    async fn put(&self, key: &Key, value: &[u8], lease: i64) -> Result<(), StoreError> {
+        let mut expected = Revision(0);
+        while let Cas::Changed(there) =
+            self.client.replace(key, expected, value.to_vec(), lease).await?
+        {
+            expected = there.map_or(Revision(0), |there| there.revision);
+        }
+        Ok(())
+    }
+
+    /// The items of one namespace or all, oldest first.
+    pub(super) async fn list(
+        &self,
+        resource: &str,
+        namespace: &str,
+    ) -> Result<Vec<Item>, StoreError> {
+        let range = KeyRange::resource(&prefix(resource), namespace)?;
+        let (mut pages, mut items) = (Pages::new(&self.client, &range), Vec::new());
+        while let Some(page) = pages.next().await? {
+            items.extend(page.records.into_iter().filter_map(Item::of));
+        }
+        items.sort_by_key(|item| item.revision);
+        Ok(items)
+    }
+
+    async fn get(&self, label: &Label) -> Result<Option<Item>, StoreError> {
+        Ok(self.client.get(&label.key()?).await?.0.and_then(Item::of))
+    }
+
+    pub(super) async fn open(&self, Item { label, sealed, .. }: &Item) -> Result<Value, ApiError> {
+        let lost = || ApiError::gone(format!("the key that encrypted {} is gone", label.name));
+        let at_rest = self.cipher.open(&label.key()?.bytes(), sealed).ok_or_else(lost)?;
+        let plain = self.client.open(|| key_of(&label.object()), at_rest).await.ok_or_else(lost)?;
+        serde_json::from_slice(&plain).map_err(|_| lost())
+    }
+
+    pub(super) async fn remove(&self, item: &Item) -> Result<(), StoreError> {
+        self.client.delete(&item.label.key()?, item.revision).await.map(drop)
+    }
+}
+
+impl Item {
+    fn of(record: crate::storage::Record) -> Option<Self> {
+        let end = record.value.iter().position(|byte| *byte == b'\n')?;
+        let label = serde_json::from_slice(&record.value[..end]).ok()?;
+        Some(Self { label, revision: record.revision, sealed: record.value.slice(end + 1..) })
+    }
+}

@@ -1,0 +1,223 @@
+//! `/history/trash`: who may list, read, restore and remove which item.
+
+use std::collections::HashMap;
+
+use kijabi_common::clock;
+use kijabi_meta::well_known::{LOCAL_PATH, NODE_LABEL};
+use serde_json::{Value, json};
+
+use super::{Item, Label, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
+use crate::history::routes::{GROUP, HistoryRoutes, right};
+use crate::history::text;
+use crate::limits::{TRASH_BYTES_MAX, TRASH_SECONDS_MAX};
+use crate::objects::{ObjectAt, Objects as _};
+use crate::request::RequestInfo;
+use crate::status::ApiError;
+use crate::storage::Key;
+use crate::user::{NODE_PREFIX, NODES, User};
+
+const CLAIMS: &str = "persistentvolumeclaims";
+
+struct Call<'a> {
+    routes: &'a HistoryRoutes,
+    trash: &'a Trash,
+    user: &'a User,
+    info: &'a RequestInfo,
+}
+
+impl HistoryRoutes {
+    pub(in crate::history) async fn trash(
+        &self,
+        trash: &Trash,
+        user: &User,
+        info: &RequestInfo,
+    ) -> Result<Value, ApiError> {
+        let call = Call { routes: self, trash, user, info };
+        if !["", SECRETS, VOLUMES].contains(&call.given("resource")) {
+            return Err(ApiError::bad_request("the trash has secrets and persistentvolumes"));
+        }
+        for part in ["namespace", "name", "id"].map(|it| call.given(it)) {
+            if let (false, Err(error)) = (part.is_empty(), Key::object(SECRETS, "", part)) {
+                return Err(ApiError::bad_request(error.to_string()));
+            }
+        }
+        let items = match (info.verb, call.given("id")) {
+            ("get", "") => call.selected(false).await?,
+            ("get", _) => return trash.open(&call.named(SECRETS).await?).await,
+            ("post", "") => return call.keep_volume().await,
+            ("post", _) => return call.restore_volume().await,
+            ("put", "") => call.set_retention().await.map(|()| Vec::new())?,
+            ("delete", "") => {
+                let items = call.selected(true).await?;
+                trash.remove_all(&items).await.map(|()| items)?
+            }
+            _ => return Err(ApiError::method_not_allowed()),
+        };
+        let seconds = trash.retention().await?;
+        let items: Value = items.iter().map(|item| shown(&item.label)).collect();
+        Ok(json!({"retentionSeconds": seconds, "budgetBytes": TRASH_BYTES_MAX, "items": items}))
+    }
+}
+
+fn shown(label: &Label) -> Value {
+    let mut shown = json!(label);
+    (shown["time"], shown["expires"]) = (text(label.time).into(), text(label.expires).into());
+    shown
+}
+
+/// A volume goes by the rights on its claim.
+fn right_on(label: &Label, verb: &'static str) -> RequestInfo {
+    let (resource, name) =
+        if label.resource == SECRETS { (SECRETS, &label.name) } else { (CLAIMS, &label.claim) };
+    right(verb, "", resource, &label.namespace, if verb == "get" { name } else { "" })
+}
+
+impl Call<'_> {
+    fn given(&self, name: &str) -> &str {
+        self.info.query.get(name).unwrap_or_default()
+    }
+
+    /// A right that is not cluster-wide does not hold for an earlier namespace of the same name.
+    async fn may(&self, label: &Label, right: RequestInfo) -> Result<bool, ApiError> {
+        let authorizer = &self.routes.authorizer;
+        if !authorizer.allows(self.user, &right).await? {
+            return Ok(false);
+        }
+        let everywhere = RequestInfo { namespace: String::new(), ..right };
+        Ok(authorizer.allows(self.user, &everywhere).await?
+            || self.trash.namespace(&label.namespace).await?["uid"] == label.namespace_uid)
+    }
+
+    /// For the parameter `node`: only that node, or whoever manages the whole trash.
+    async fn authorize_node(&self, node: &str) -> Result<(), ApiError> {
+        if self.user.is_in(NODES) && self.user.name.strip_prefix(NODE_PREFIX) == Some(node) {
+            return Ok(());
+        }
+        self.routes.authorizer.authorize(self.user, &right("update", GROUP, "trash", "", "")).await
+    }
+
+    /// The items that the parameters select and the user may list, or remove.
+    async fn selected(&self, to_remove: bool) -> Result<Vec<Item>, ApiError> {
+        let [resource, namespace, name, node] =
+            ["resource", "namespace", "name", "node"].map(|it| self.given(it));
+        let is_named = |label: &Label| name.is_empty() || label.name == name || label.claim == name;
+        if !node.is_empty() {
+            self.authorize_node(node).await?;
+            let mut items = self.trash.list(VOLUMES, namespace).await?;
+            items.retain(|it| it.label.node == node && ["", &it.label.name].contains(&name));
+            return Ok(items);
+        }
+        let removal = right("delete", GROUP, "trash", namespace, "");
+        if to_remove {
+            self.routes.authorizer.authorize(self.user, &removal).await?;
+        }
+        let (mut items, now) = (Vec::new(), clock::wall_ms());
+        for kept in [SECRETS, VOLUMES] {
+            if !["", kept].contains(&resource) {
+                continue;
+            }
+            let mut verdicts = HashMap::new();
+            for item in self.trash.list(kept, namespace).await? {
+                let label = &item.label;
+                let scope = (label.namespace.clone(), label.namespace_uid.clone());
+                let may = match verdicts.get(&scope) {
+                    Some(may) => *may,
+                    None if to_remove => self.may(label, removal.clone()).await?,
+                    None => self.may(label, right_on(label, "list")).await?,
+                };
+                verdicts.insert(scope, may);
+                if may && is_named(label) && (to_remove || label.expires > now) {
+                    items.push(item);
+                }
+            }
+        }
+        Ok(items)
+    }
+
+    /// The item of the parameter `id`, for a user who may read and create its object.
+    async fn named(&self, resource: &str) -> Result<Item, ApiError> {
+        let [resource, namespace, id] =
+            [resource, self.given("namespace"), self.given("id")].map(str::to_owned);
+        let asked = Label { id, resource, namespace, ..Label::default() };
+        self.routes.authorizer.authorize(self.user, &right_on(&asked, "create")).await?;
+        if let Some(item) = self.trash.get(&asked).await?
+            && item.label.expires > clock::wall_ms()
+            && self.may(&item.label, right_on(&item.label, "get")).await?
+            && self.may(&item.label, right_on(&item.label, "create")).await?
+        {
+            return Ok(item);
+        }
+        Err(ApiError::unknown_resource().saying("the trash has no such item that you may read", ""))
+    }
+
+    async fn set_retention(&self) -> Result<(), ApiError> {
+        self.routes
+            .authorizer
+            .authorize(self.user, &right("update", GROUP, "trash", "", ""))
+            .await?;
+        let Ok(seconds @ 0..=TRASH_SECONDS_MAX) = self.given("retentionSeconds").parse::<u64>()
+        else {
+            return Err(ApiError::bad_request("the retention must be between 0 and 30 days"));
+        };
+        self.trash.put(&Key::plain(RETENTION_KEY), seconds.to_string().as_bytes(), 0).await?;
+        tracing::info!(seconds, user = self.user.name, "the trash's retention was set");
+        Ok(self.trash.sweep().await?)
+    }
+
+    async fn live(&self, plural: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
+        let found = self.routes.registry.get_live(ObjectAt { group: "", plural, namespace, name });
+        Ok(found.await?.as_deref().cloned().unwrap_or_default())
+    }
+
+    /// A node offers to keep the data of a volume that is being deleted. Null tells it not to.
+    async fn keep_volume(&self) -> Result<Value, ApiError> {
+        let (node, name) = (self.given("node"), self.given("name"));
+        self.authorize_node(node).await?;
+        let volume = self.live(VOLUMES, "", name).await?;
+        let (meta, claim) = (&volume["metadata"], &volume["spec"]["claimRef"]);
+        if meta["labels"][NODE_LABEL] != node || meta["deletionTimestamp"].is_null() {
+            return Err(ApiError::bad_request("no such volume of this node is being deleted"));
+        }
+        if field(claim, "namespace").is_empty() {
+            return Ok(Value::Null);
+        }
+        let label = Label {
+            id: name.into(),
+            resource: VOLUMES.into(),
+            namespace: field(claim, "namespace").into(),
+            claim: field(claim, "name").into(),
+            node: node.into(),
+            bytes: self.given("bytes").parse().unwrap_or(0),
+            ..Label::default()
+        };
+        Ok(self.trash.keep(label, &volume).await?.as_ref().map(shown).into())
+    }
+
+    /// Creates the volume again, bound to the claim of its old name. Its node then removes the item.
+    async fn restore_volume(&self) -> Result<Value, ApiError> {
+        let item = self.named(VOLUMES).await?;
+        let Label { namespace, name, claim, .. } = &item.label;
+        let waiting = self.live(CLAIMS, namespace, claim).await?;
+        if waiting["spec"]["volumeName"] != *name {
+            return Err(ApiError::bad_request(format!(
+                "claim {claim} must exist and ask for volume {name}"
+            )));
+        }
+        let old = self.trash.open(&item).await?;
+        let mut volume = json!({"spec": old["spec"], "metadata": {
+            "name": name, "finalizers": [LOCAL_PATH],
+            "labels": old["metadata"]["labels"], "annotations": old["metadata"]["annotations"],
+        }});
+        // Should the data be gone after all, the node then refuses to make an empty volume.
+        volume["metadata"]["annotations"]["kijabi/data"] = "created".into();
+        volume["spec"]["claimRef"]["uid"] = waiting["metadata"]["uid"].clone();
+        let created = self.routes.loopback.ensure("/api/v1/persistentvolumes", &volume).await;
+        created.map_err(ApiError::internal)?;
+        if self.live(VOLUMES, "", name).await?["metadata"]["deletionTimestamp"].is_string() {
+            return Err(ApiError::service_unavailable(format!(
+                "volume {name} is still being deleted"
+            )));
+        }
+        Ok(shown(&item.label))
+    }
+}

@@ -1,0 +1,66 @@
+//! Removes what has expired, which leases alone may do late, and Secrets beyond the budget.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::future::try_join_all;
+
+use super::{Item, SECRETS, Trash, VOLUMES};
+use crate::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_BYTES_MAX, TRASH_SWEEP_PERIOD};
+use crate::storage::StoreError;
+
+impl Trash {
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            _ = tokio::time::timeout(TRASH_SWEEP_PERIOD, self.has_grown.notified()).await;
+            if let Err(error) = self.sweep().await {
+                tracing::debug!(%error, "cannot sweep the trash");
+            }
+        }
+    }
+
+    pub(super) async fn sweep(&self) -> Result<(), StoreError> {
+        self.added.store(0, Ordering::Relaxed);
+        for resource in [SECRETS, VOLUMES] {
+            let items = self.list(resource, "").await?;
+            let (is_off, now) = (self.retention().await? == 0, self.time.load(Ordering::Relaxed));
+            let (mut due, kept): (Vec<_>, _) =
+                items.into_iter().partition(|it| is_off || it.label.expires < now);
+            if resource == SECRETS {
+                due.extend(over_budget(kept));
+            }
+            self.remove_all(&due).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_all(&self, items: &[Item]) -> Result<(), StoreError> {
+        for part in items.chunks(HISTORY_ERASURES_AT_ONCE) {
+            let removals: Vec<_> = part.iter().map(|item| self.remove(item)).collect();
+            try_join_all(removals).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The namespace that has the most loses its oldest, so that no tenant pushes out another's.
+fn over_budget(items: Vec<Item>) -> Vec<Item> {
+    let mut total: u64 = items.iter().map(|item| item.label.bytes).sum();
+    let mut namespaces = BTreeMap::<String, (u64, Vec<Item>)>::new();
+    for item in items.into_iter().rev() {
+        let (bytes, items) = namespaces.entry(item.label.namespace.clone()).or_default();
+        *bytes += item.label.bytes;
+        items.push(item);
+    }
+    let mut dropped = Vec::new();
+    while total > TRASH_BYTES_MAX
+        && let Some((bytes, items)) = namespaces.values_mut().max_by_key(|(bytes, _)| *bytes)
+        && let Some(item) = items.pop()
+    {
+        *bytes -= item.label.bytes;
+        total -= item.label.bytes;
+        dropped.push(item);
+    }
+    dropped
+}
