@@ -88,11 +88,12 @@ function timeOf(slider) {
 }
 
 document.addEventListener("click", (event) => {
+  if (event.target.matches(".command")) navigator.clipboard?.writeText(event.target.textContent).catch(() => {});
   const link = event.target.closest("a[href]");
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
   event.preventDefault();
   if (!link.matches(".time")) scrollTo(0, 0);
-  go(link.href);
+  go(link.getAttribute("href"));
 });
 
 document.addEventListener("input", ({ target }) => {

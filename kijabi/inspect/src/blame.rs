@@ -80,7 +80,7 @@ fn print(screen: &mut Screen, lines: &[Blamed]) -> anyhow::Result<()> {
         None => "(older)".to_owned(),
         Some(change) if change.missing_since.is_some() => "(in a gap)".to_owned(),
         Some(change) if change.user.is_empty() => "(hidden)".to_owned(),
-        Some(change) => change.user.trim_start_matches("system:serviceaccount:").to_owned(),
+        Some(change) => change.author().trim_start_matches("system:serviceaccount:").to_owned(),
     };
     let width = lines.iter().map(|line| author(line).chars().count()).max();
     let width = width.unwrap_or(0).min(AUTHOR_WIDTH);

@@ -26,13 +26,13 @@ pub enum Command {
     /// Run a command, such as kubectl or k9s, against the cluster as it was; read-only.
     #[command(after_help = TIMES)]
     At(At),
-    /// Bring back an object's earlier state, a deleted object, or a deleted namespace's objects.
+    /// Take back an apply, a Helm upgrade or a deletion, or the last change of one object.
     #[command(after_help = TIMES)]
     Undo(Undo),
     /// Show a pod's life as a timeline; of a workload, Service or claim, that of its newest pod.
     Trace(Subject),
-    /// Say what a pod, workload, Service or claim is waiting for.
-    Why(Subject),
+    /// Say what is wrong with an object, a namespace or the cluster, and since whose change.
+    Why(Why),
     /// Serve a read-only web console on loopback, with the rights of your kubeconfig.
     Console(Console),
 }
@@ -84,6 +84,46 @@ pub struct Subject {
     pub(crate) display: Display,
 }
 
+/// The arguments of `why`.
+#[derive(Args, Debug)]
+pub struct Why {
+    /// TYPE/NAME or TYPE NAME, as for kubectl; by default everything in the namespace.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    pub(crate) words: Vec<String>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// The whole cluster.
+    #[arg(short = 'A', long, conflicts_with = "words")]
+    pub(crate) all_namespaces: bool,
+    #[command(flatten)]
+    pub(crate) display: Display,
+}
+
+/// The arguments of `trash`.
+#[derive(Args, Debug)]
+pub struct Trash {
+    /// Only secret/NAME, pvc/NAME or pv/NAME, or all of such a TYPE.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    pub(crate) words: Vec<String>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    /// All namespaces.
+    #[arg(short = 'A', long)]
+    pub(crate) all_namespaces: bool,
+    /// Remove the items for good, after asking.
+    #[arg(long)]
+    pub(crate) empty: bool,
+    /// Set how long the cluster keeps new items, such as 24h; 0 turns the trash off and empties it.
+    #[arg(long, value_name = "DURATION", value_parser = kijabi_common::duration::parse)]
+    #[arg(conflicts_with_all = ["words", "namespace", "empty"])]
+    pub(crate) keep: Option<std::time::Duration>,
+    /// Do not ask.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) display: Display,
+}
+
 /// The arguments of `history`.
 #[derive(Args, Debug)]
 pub struct History {
@@ -104,6 +144,12 @@ pub struct History {
     /// How many of the newest changes to show.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) limit: u16,
+    /// Only changes by this user, also under another's name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Leave out the changes of controllers, nodes and autoscalers.
+    #[arg(long)]
+    pub(crate) no_system: bool,
     /// Only deletions.
     #[arg(long)]
     pub(crate) deleted: bool,
@@ -114,11 +160,15 @@ pub struct History {
     #[arg(long)]
     pub(crate) brief: bool,
     /// Erase the past of the object and its dependents on every API server, after asking.
-    #[arg(long, requires = "words")]
+    #[arg(long, requires = "words", group = "erasure", conflicts_with_all = ["user", "no_system"])]
     #[arg(conflicts_with_all = ["all_namespaces", "since", "until", "limit", "deleted", "all", "brief"])]
     pub(crate) erase: bool,
+    /// Erase the past of every object that had this text; `-` reads it from standard input.
+    #[arg(long, value_name = "TEXT", group = "erasure", allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["words", "since", "until", "limit", "user", "no_system", "deleted", "all", "brief"])]
+    pub(crate) erase_text: Option<String>,
     /// Do not ask before erasing.
-    #[arg(short, long, requires = "erase")]
+    #[arg(short, long, requires = "erasure")]
     pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) display: Display,
@@ -140,10 +190,25 @@ pub struct At {
 /// The arguments of `undo`.
 #[derive(Args, Debug)]
 pub struct Undo {
+    /// TYPE/NAME or TYPE NAME. Without it: your last action or, with -n, anybody's in that namespace.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    pub(crate) words: Vec<String>,
     #[command(flatten)]
-    pub(crate) subject: Subject,
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub(crate) display: Display,
+    /// Undo the whole action that last changed the object, or the one with this ID in `history`.
+    #[arg(long, value_name = "ID", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    pub(crate) action: Option<String>,
+    /// Undo this user's last action.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Go on even if a claim's data is gone, so that it gets an empty volume.
+    #[arg(long)]
+    pub(crate) allow_empty_volumes: bool,
     /// Go back to the state at this time; by default to that before the last change or the deletion.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(requires = "words", conflicts_with_all = ["action", "user"])]
     pub(crate) to: Option<String>,
     /// Do not ask.
     #[arg(short, long)]

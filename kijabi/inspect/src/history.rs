@@ -14,6 +14,10 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
     let extent = Extent::of(&session).await?;
     let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
+    if let Some(text) = &args.erase_text {
+        return erase::text(&session, namespace, text, &args).await;
+    }
+    extent.warning.iter().for_each(|it| terminal::remark(&format!("kijabi: warning: {it}")));
     let mut filter = Filter { namespace: namespace.to_owned(), ..Filter::default() };
     if !args.words.is_empty() {
         let target = catalog_for(&session, &args.words[0]).await?.target(namespace, &args.words)?;
@@ -30,13 +34,18 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     if let Some(text) = &args.until {
         filter.until = Some(extent.not_too_early(extent.parse(text)?)?.min(extent.now));
     }
-    filter.without_objects = args.brief;
+    let filter = narrowed(filter, &args);
     let (since, until) =
         (filter.since.unwrap_or(extent.begins), filter.until.unwrap_or(extent.now));
     ensure!(since <= until, "--since is later than --until");
 
     let is_shown = |change: &Change| {
-        (args.all || is_news(change, &filter)) && (!args.deleted || change.is_deletion())
+        (args.all || is_news(change, &filter))
+            && (!args.deleted || change.is_deletion())
+            && !(args.no_system && change.automatic)
+            && (filter.user.is_empty()
+                || ["", &filter.user].contains(&&*change.user)
+                || change.impersonator == filter.user)
     };
     let (mut changes, mut shown) = (Changes::new(&session, filter.clone()), Vec::new());
     while shown.len() < usize::from(args.limit)
@@ -64,6 +73,19 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
         terminal::remark(&stop);
     }
     Ok(())
+}
+
+/// Has the server leave out what is not to be shown.
+fn narrowed(filter: Filter, args: &History) -> Filter {
+    let omitted = [
+        ("status", !args.all),
+        ("events", !args.all && filter.resource.is_empty()),
+        ("automatic", args.no_system),
+        ("edits", args.deleted),
+    ];
+    let omit: Vec<_> = omitted.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let user = args.user.clone().unwrap_or_default();
+    Filter { user, without_objects: args.brief, ..filter.omitting(&omit.join(",")) }
 }
 
 /// Today's resources, and the one that `word` names in full if its definition was deleted.
@@ -115,6 +137,9 @@ fn print(args: &History, changes: &[Change], gaps: Vec<Gap>, whole: bool) -> any
         screen.put(Tone::Bold, change.by());
         if !change.means().is_empty() {
             screen.put(Tone::Faint, format!(" ({})", change.means()));
+        }
+        if !change.action_id.is_empty() {
+            screen.put(Tone::Faint, format!(" action {}", change.action_id));
         }
         screen.end();
         if let Some(gap) = change.gap() {

@@ -21,6 +21,7 @@ mod resources;
 mod session;
 mod terminal;
 mod trace;
+mod trash;
 mod undo;
 mod why;
 
@@ -30,17 +31,12 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use clap::{Parser as _, Subcommand as _};
 
-pub use self::cli::Command;
+pub use self::cli::{Command, Trash};
 pub use self::session::without_content;
 
 /// Runs a command to its end.
 pub fn run(command: Command) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?;
-    let result = runtime.block_on(async {
+    block_on(async {
         match command {
             Command::History(args) => history::run(args).await,
             Command::Blame(args) => blame::run(args).await,
@@ -50,7 +46,21 @@ pub fn run(command: Command) -> anyhow::Result<()> {
             Command::Why(args) => why::run(args).await,
             Command::Console(args) => console::run(args).await,
         }
-    });
+    })
+}
+
+/// Runs `kijabi trash` to its end.
+pub fn trash(args: Trash) -> anyhow::Result<()> {
+    block_on(trash::run(args))
+}
+
+fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")?;
+    let result = runtime.block_on(Box::pin(command));
     runtime.shutdown_background();
     result.map_err(|error| anyhow!(terminal::visible(&format!("{error:#}")).into_owned()))
 }

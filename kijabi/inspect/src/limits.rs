@@ -14,12 +14,31 @@ pub(crate) const DIFF_TIME: Duration = Duration::from_secs(1);
 pub(crate) const WRITE_ATTEMPTS: usize = 10;
 /// How often `undo` looks whether a restored definition is served, and the pause between.
 pub(crate) const DEFINITION_POLLS: (usize, Duration) = (150, Duration::from_millis(200));
+/// The same for a deletion to end; pods have 30 s by default.
+pub(crate) const DELETION_POLLS: (usize, Duration) = (180, Duration::from_millis(500));
+/// The same for a volume on its way to the trash.
+pub(crate) const VOLUME_POLLS: (usize, Duration) = (40, Duration::from_millis(250));
+/// Bytes of a text to erase that are read.
+pub(crate) const TEXT_BYTES: u64 = 32 << 10;
 /// Owners above a pod or claim that are followed.
 pub(crate) const OWNERS: usize = 4;
 /// Pods in different states that `why` explains for one workload.
 pub(crate) const PODS_EXPLAINED: usize = 3;
 /// Lines of detail under one reason in the terminal and the console.
 pub(crate) const DETAILS: usize = 12;
+/// Seconds in which something may start or end before `why` lists it as a fault.
+pub(crate) const SETTLING_SECONDS: i64 = 60;
+/// Objects that `why` examines, or lists that it reads, at once.
+pub(crate) const EXAMINED_AT_ONCE: usize = 16;
+/// Causes in a list for which it asks the past.
+pub(crate) const CAUSES_TRACED: usize = 10;
+/// How long it searches for the last healthy moment: of one object, and of all in a list.
+pub(crate) const RETROSPECT_TIME: (Duration, Duration) =
+    (Duration::from_secs(30), Duration::from_secs(1));
+/// How long it waits for a log, in the same two cases.
+pub(crate) const LOG_TIME: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(1));
+/// Dependencies of an object whose changes it reads.
+pub(crate) const DEPENDENCIES: usize = 32;
 
 /// Open connections of the console.
 pub(crate) const CONNECTIONS: usize = 128;
@@ -39,3 +58,9 @@ pub(crate) const CHANGES_READ_FOR_PAGE: usize = 2_000;
 pub(crate) const LINES_SHOWN: usize = 2_000;
 /// The end of a log that the console shows: lines, and bytes.
 pub(crate) const LOG_TAIL: (usize, usize) = (500, 1 << 20);
+/// The same of one that it searches.
+pub(crate) const LOG_SEARCHED: (usize, usize) = (50_000, 16 << 20);
+/// Lanes of the timeline.
+pub(crate) const LANES: usize = 40;
+/// Objects of one kind that it lists.
+pub(crate) const OBJECTS_LISTED: usize = 5_000;

@@ -5,8 +5,9 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use crate::resources::Target;
+use crate::resources::{Catalog, DEFINITIONS, Target};
 use crate::session::{Session, core_path};
+use crate::{limits, moment};
 
 /// Worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,4 +163,58 @@ pub(crate) fn some_of(names: &[impl AsRef<str>]) -> String {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
+}
+
+/// `1.5 GiB`.
+pub(crate) fn size(bytes: i64) -> String {
+    let units = [(30, "GiB"), (20, "MiB")];
+    let (shift, unit) = units.into_iter().find(|it| bytes >> it.0 > 0).unwrap_or((10, "KiB"));
+    format!("{:.1} {unit}", bytes as f64 / f64::from(1_u32 << shift))
+}
+
+/// The finalizers that no part of the cluster itself removes.
+pub(crate) fn foreign_finalizers(object: &Value) -> Vec<&str> {
+    let own = [
+        "kubernetes.io/",
+        "batch.kubernetes.io/",
+        "resource.kubernetes.io/",
+        "kijabi",
+        "customresourcecleanup.",
+        "orphan",
+        "foregroundDeletion",
+    ];
+    let all = object["metadata"].list("finalizers").iter().filter_map(Value::as_str);
+    all.filter(|name| !own.iter().any(|start| name.starts_with(start))).collect()
+}
+
+/// What a namespace or a definition contains, as far as it can be listed. Only metadata is read.
+pub(crate) async fn contained(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+) -> Vec<(Target, Value)> {
+    let (resources, namespace) = match target.resource.id().as_str() {
+        "namespaces" => (catalog.in_namespaces(), target.name.as_str()),
+        DEFINITIONS => (catalog.named(&target.name).into_iter().collect(), ""),
+        _ => return Vec::new(),
+    };
+    let mut found = Vec::new();
+    for resource in resources.into_iter().filter(|it| it.kind != "Event") {
+        let items = session.list_metadata(&resource.target(namespace, "").path()).await;
+        let located = |it: Value| (resource.target(meta(&it, "namespace"), meta(&it, "name")), it);
+        found.extend(items.unwrap_or_default().into_iter().map(located));
+    }
+    found
+}
+
+/// Until when a container that keeps dying counts as doing so, although it runs: until it has
+/// outlived its last run twice. A reboot of the node (`Unknown`) is not its fault.
+pub(crate) fn loops_until(container: &Value) -> Option<Timestamp> {
+    const LONGEST_RUN: i64 = 3 * 3_600;
+    let last = container["lastState"].get("terminated").filter(|it| it["reason"] != "Unknown")?;
+    let run = time(&last["finishedAt"])?.as_second() - time(&last["startedAt"])?.as_second();
+    let is_repeated = container.int("restartCount") > 1 || last["reason"] == "OOMKilled";
+    let started = time(&container["state"]["running"]["startedAt"])?;
+    (is_repeated && run < LONGEST_RUN)
+        .then(|| moment::shifted(started, (2 * run).max(limits::SETTLING_SECONDS) * 1_000))
 }

@@ -36,6 +36,8 @@ pub(crate) struct Extent {
     #[serde(default)]
     pub(crate) budget_bytes: u64,
     pub(crate) stopped: Option<String>,
+    /// Set while the server cannot tell whether it has the newest changes.
+    pub(crate) warning: Option<String>,
 }
 
 impl Extent {
@@ -80,7 +82,12 @@ impl Extent {
 
     /// What to know before trusting the state at this time.
     pub(crate) fn warnings(&self, time: Timestamp) -> Vec<String> {
-        self.gaps_in(time, time).iter().map(Gap::text).chain(self.stop()).collect()
+        self.gaps_in(time, time)
+            .iter()
+            .map(Gap::text)
+            .chain(self.stop())
+            .chain(self.warning.clone())
+            .collect()
     }
 
     pub(crate) fn stop(&self) -> Option<String> {
@@ -122,6 +129,11 @@ pub(crate) struct Change {
     pub(crate) client: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) user: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) impersonator: String,
+    /// The same for all writes of one command.
+    #[serde(default, rename = "action", skip_serializing_if = "String::is_empty")]
+    pub(crate) action_id: String,
     /// Whether a component of the cluster or an autoscaler made it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) automatic: bool,
@@ -163,7 +175,24 @@ impl Change {
 
     /// ` by alice`; empty if the author is unknown, or may not be seen.
     pub(crate) fn by(&self) -> String {
-        if self.user.is_empty() { String::new() } else { format!(" by {}", self.user) }
+        if self.user.is_empty() { String::new() } else { format!(" by {}", self.author()) }
+    }
+
+    /// `alice`, or `alice as eve`.
+    pub(crate) fn author(&self) -> String {
+        match self.impersonator.as_str() {
+            "" => self.user.clone(),
+            real => format!("{real} as {}", self.user),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.resource_version.parse().unwrap_or(0)
+    }
+
+    /// The command that takes back the action of which this is a part.
+    pub(crate) fn undo_line(&self) -> Option<String> {
+        (!self.action_id.is_empty()).then(|| format!("kijabi undo --action={}", self.action_id))
     }
 
     /// `patch scale, kubectl/v1.34.3`.
@@ -190,12 +219,21 @@ pub(crate) struct Filter {
     pub(crate) since: Option<Timestamp>,
     pub(crate) until: Option<Timestamp>,
     pub(crate) without_objects: bool,
+    /// What the server may leave out, separated by commas. Those of earlier releases ignore the rest.
+    pub(crate) omit: String,
+    pub(crate) user: String,
+    pub(crate) is_mine: bool,
+    pub(crate) action: String,
 }
 
 impl Filter {
     pub(crate) fn of(target: &Target) -> Self {
         let (namespace, name) = (target.namespace.clone(), target.name.clone());
         Self { namespace, resource: target.resource.id(), name, ..Self::default() }
+    }
+
+    pub(crate) fn omitting(self, omit: &str) -> Self {
+        Self { omit: omit.to_owned(), ..self }
     }
 
     pub(crate) fn selection(&self) -> [(&'static str, &str); 3] {
@@ -239,6 +277,9 @@ impl<'a> Changes<'a> {
             let mut parameters = self.filter.selection().to_vec();
             parameters.extend([("since", &*since), ("until", &*until), ("limit", &*limit)]);
             parameters.extend([("objects", objects), ("continue", token.as_str())]);
+            let Filter { omit, user, action, is_mine, .. } = &self.filter;
+            parameters.extend([("omit", omit.as_str()), ("user", user), ("action", action)]);
+            parameters.push(("mine", if *is_mine { "true" } else { "" }));
             let page: Page =
                 self.session.read(&with_query("/history/changes", &parameters)).await?;
             self.budget = self.budget.saturating_sub(limits::CHANGES_PAGE);
@@ -259,6 +300,16 @@ impl<'a> Changes<'a> {
             }
         }
         Ok(None)
+    }
+
+    /// All that the budget allows, oldest first.
+    pub(crate) async fn rest(&mut self) -> anyhow::Result<Vec<Change>> {
+        let mut all = Vec::new();
+        while let Some(change) = self.next().await? {
+            all.push(change);
+        }
+        all.reverse();
+        Ok(all)
     }
 
     /// Whether there are older changes that were not read.

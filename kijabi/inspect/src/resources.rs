@@ -90,9 +90,10 @@ impl Target {
 
     /// As the arguments of a command.
     pub(crate) fn arguments(&self) -> String {
+        let object = crate::terminal::quoted(&self.to_string());
         match self.namespace.as_str() {
-            "" => self.to_string(),
-            namespace => format!("{self} -n {namespace}"),
+            "" => object,
+            namespace => format!("{object} -n {namespace}"),
         }
     }
 
@@ -165,8 +166,21 @@ impl Catalog {
 
     /// Each resource whose objects are stored in namespaces, once.
     pub(crate) fn in_namespaces(&self) -> Vec<&Resource> {
+        self.stored().into_iter().filter(|it| it.namespaced).collect()
+    }
+
+    /// Each resource whose objects are stored, once.
+    pub(crate) fn stored(&self) -> Vec<&Resource> {
         let mut seen = std::collections::BTreeSet::new();
-        self.0.iter().filter(|it| it.namespaced && it.is_stored && seen.insert(it.id())).collect()
+        self.0.iter().filter(|it| it.is_stored && seen.insert(it.id())).collect()
+    }
+
+    /// Reads `TYPE/NAME` or `TYPE NAME`.
+    pub(crate) fn object(&self, namespace: &str, words: &[String]) -> anyhow::Result<Target> {
+        let target = self.target(namespace, words);
+        let target = target.context("name an object as TYPE/NAME, such as pod/web")?;
+        ensure!(!target.name.is_empty(), "name one object, such as {target}NAME");
+        Ok(target)
     }
 
     /// Reads `TYPE`, `TYPE/NAME` or `TYPE NAME`.
@@ -201,8 +215,6 @@ fn resource(group: &str, version: &str, entry: &Value) -> Resource {
 pub(crate) async fn open(subject: &Subject) -> anyhow::Result<(Session, Catalog, Target)> {
     let session = Session::open(&subject.connection).await?;
     let catalog = Catalog::discover(&session).await?;
-    let target = catalog.target(&session.namespace, &subject.words);
-    let target = target.context("name an object as TYPE/NAME, such as pod/web")?;
-    ensure!(!target.name.is_empty(), "name one object, such as {target}NAME");
+    let target = catalog.object(&session.namespace, &subject.words)?;
     Ok((session, catalog, target))
 }

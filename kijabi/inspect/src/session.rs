@@ -3,7 +3,10 @@
 mod credentials;
 mod plug_in;
 mod proxy;
+mod snapshot;
 mod transport;
+
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -18,11 +21,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub(crate) use self::snapshot::Snapshot;
 use crate::cli::Connection;
 use crate::{kubeconfig, limits};
 
 const JSON: &str = "application/json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const AGENT: &str = concat!("kijabi/v", env!("CARGO_PKG_VERSION"));
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
@@ -77,6 +82,8 @@ pub(crate) struct Session {
     pub(crate) namespace: String,
     /// The moment that reads of the Kubernetes API see; none for the present.
     pub(crate) at: Option<Timestamp>,
+    /// Answers `find` and `list` for the collections that it has.
+    pub(crate) snapshot: Option<Arc<Snapshot>>,
 }
 
 impl Session {
@@ -91,12 +98,18 @@ impl Session {
         let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
         let namespace = config.default_namespace.clone();
         let client = transport::client(config).await.context("cannot use the kubeconfig")?;
-        Ok(Self { client, server, namespace, at: None })
+        Ok(Self { client, server, namespace, at: None, snapshot: None })
     }
 
     /// The same user at another time.
     pub(crate) fn at(&self, at: Option<Timestamp>) -> Self {
-        Self { at, ..self.clone() }
+        Self { at, snapshot: None, ..self.clone() }
+    }
+
+    /// The moment that it sees.
+    pub(crate) fn now(&self) -> Timestamp {
+        let own = || Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64);
+        self.at.or_else(|| own().ok()).unwrap_or_default()
     }
 
     pub(crate) async fn send(
@@ -143,6 +156,9 @@ impl Session {
 
     /// The object, or none if it does not exist.
     pub(crate) async fn find(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        if let Some(known) = self.snapshot.as_ref().and_then(|it| it.find(path)) {
+            return Ok(known.first().cloned());
+        }
         match self.get(path).await {
             Err(error) if code_of(&error) == Some(404) => Ok(None),
             found => found.map(Some),
@@ -159,11 +175,14 @@ impl Session {
         path: &str,
         parameters: &[(&str, &str)],
     ) -> anyhow::Result<Vec<Value>> {
-        let mut list = self.get(&with_query(path, parameters)).await?;
-        Ok(match list.get_mut("items").map(Value::take) {
-            Some(Value::Array(items)) => items,
-            _ => Vec::new(),
-        })
+        if let Some(known) = self.snapshot.as_ref().and_then(|it| it.list(path, parameters)) {
+            return Ok(known);
+        }
+        self.get(&with_query(path, parameters)).await.map(items)
+    }
+
+    pub(crate) async fn list_metadata(&self, path: &str) -> anyhow::Result<Vec<Value>> {
+        Ok(items(serde_json::from_slice(&self.bytes(path, METADATA_LIST).await?)?))
     }
 
     pub(crate) async fn write(
@@ -182,11 +201,11 @@ impl Session {
         pod: &Value,
         container: &str,
         previous: bool,
-        lines: usize,
+        (lines, bytes): (usize, usize),
     ) -> anyhow::Result<String> {
         let meta = &pod["metadata"];
         let path = core_path(meta.text("namespace"), "pods", meta.text("name")) + "/log";
-        let (lines, bytes) = (lines.to_string(), limits::LOG_TAIL.1.to_string());
+        let (lines, bytes) = (lines.to_string(), bytes.to_string());
         let parameters = [
             ("container", container),
             ("previous", if previous { "true" } else { "" }),
@@ -195,6 +214,13 @@ impl Session {
         ];
         let body = self.bytes(&with_query(&path, &parameters), "*/*").await?;
         Ok(String::from_utf8_lossy(&body).into_owned())
+    }
+}
+
+pub(crate) fn items(mut list: Value) -> Vec<Value> {
+    match list.get_mut("items").map(Value::take) {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
     }
 }
 

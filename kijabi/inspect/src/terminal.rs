@@ -48,6 +48,15 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     visible_but(text, &['\t'])
 }
 
+/// One word of a command that a user may paste into a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    if word.chars().all(|char| char.is_ascii_alphanumeric() || "-_./:".contains(char)) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
 /// Text for standard output, collected until [`Screen::flush`].
 pub(crate) struct Screen {
     has_colour: bool,

@@ -96,6 +96,8 @@ pub(crate) enum Command {
     SecretsEncrypt(rotation::SecretsEncrypt),
     #[command(flatten)]
     Inspect(Box<kijabi_inspect::Command>),
+    /// List or empty the trash of deleted Secrets and local volumes, or turn it on or off.
+    Trash(Box<kijabi_inspect::Trash>),
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
     Store,
     /// Run an API server on an etcd endpoint.

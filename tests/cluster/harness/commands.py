@@ -8,9 +8,10 @@ from pathlib import Path
 
 import yaml
 
+from .api import Api
 from .kubectl import CLIENTS
 from .lab import run
-from .wait import TIMEOUT
+from .wait import TIMEOUT, eventually
 
 
 class Shell:
@@ -91,3 +92,21 @@ def moment(api):
     time = api.get("/history")["now"]
     assert any(api.get("/history")["now"] > time for _ in range(1000))
     return time
+
+
+def editor(api: Api, sh: Shell, name: str, role: str = "edit") -> Shell:
+    """A new user of a private cluster, with a role in the shell's namespace."""
+    sh(f"kubectl create rolebinding {name} --clusterrole={role} --user={name}")
+    user = sh.as_user(name, pki_of(api))
+    eventually(lambda: user("kubectl auth can-i list deployments"))
+    return user
+
+
+def says(sh: Shell, subject: str, *parts: str) -> str:
+    """Waits until `kijabi why` says these, in this order."""
+    return eventually(lambda: has(sh(f"kijabi why {subject}"), *parts))
+
+
+def follow(sh: Shell, text: str, start: str) -> str:
+    """Types the advice in `text` that begins with `start`, as it stands."""
+    return sh(start + has(text, start).split(start)[1].split("\n")[0], "y\n")

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from harness import ApiError, Kubectl, crds, eventually
+from harness.commands import Shell, has
 from harness.lab import run
 from harness.servers import Servers, stop
 from harness.workloads import workload
@@ -63,12 +64,6 @@ def rule(verbs, resource, group="", **more):
 
 def on_disk(directory, text):
     return any(text.encode() in file.read_bytes() for file in Path(directory, "db").iterdir())
-
-
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
 
 
 @pytest.fixture(scope="module")
@@ -421,3 +416,22 @@ def test_a_full_disk_stops_the_history_and_not_the_cluster(servers):
     eventually(lambda: "stopped" not in api.get("/history"))
     assert len(changes(api, namespace="default", resource="configmaps", name="m")) == 2
     assert api.get("/history")["gaps"] == []
+
+
+def test_an_administrator_reads_the_history_without_a_quorum(servers, tmp_path):
+    store = servers.store(2)
+    flags = [
+        f"--history-dir={servers.directory}/history",
+        "--token-auth-file=" + servers.file("tokens", TOKENS),
+    ]
+    api = servers.apiserver(*flags, store=store).within("default")
+    config_map(api, "motd", "hello")
+    then, sh = now(api), Shell(api.kubeconfig, tmp_path)
+    store.popitem()[1].kill()
+    for command in ("history cm/motd", f"at {then} -- kubectl get cm/motd -o yaml"):
+        done = sh.run(f"kijabi {command}")
+        assert "hello" in done.stdout and "may have no quorum" in done.stderr, done
+    has(sh.fails("kijabi undo cm/motd -y"), "nothing can be undone now")
+    assert refused(api.as_user("alice").get, "/history", timeout="2s").code >= 500
+    api.process.kill()
+    store.popitem()[1].kill()

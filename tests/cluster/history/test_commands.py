@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness import crds, eventually, pod
-from harness.commands import Shell, has, moment, pki_of
-from harness.lab import hollow_cluster
+from harness.commands import Shell, editor, has, moment
 from harness.objects import named
 from harness.storage import claim
 from harness.workloads import GATED, NOWHERE, images, job, wait_pods, workload
@@ -18,27 +17,9 @@ from harness.workloads import GATED, NOWHERE, images, job, wait_pods, workload
 HOSTILE = "\x1b]0;title\x07\x1b[2J\x9b31m\u202egnp.exe\rover"
 
 
-@pytest.fixture(scope="module")
-def hollow():
-    with hollow_cluster(2, "--ingress-ports=none") as admin:
-        yield admin
-
-
 @pytest.fixture
 def api(hollow):
-    return hollow.new_namespace()
-
-
-@pytest.fixture
-def sh(api, tmp_path):
-    return Shell(api.kubeconfig, tmp_path, api.namespace)
-
-
-def editor(api, sh, name):
-    sh(f"kubectl create rolebinding {name} --clusterrole=edit --user={name}")
-    user = sh.as_user(name, pki_of(api))
-    eventually(lambda: user("kubectl auth can-i update deployments"))
-    return user
+    return hollow
 
 
 def test_history_and_blame_name_authors_and_fields(api, sh):
@@ -149,7 +130,7 @@ def test_undo_asks_and_goes_through_admission(api, sh):
     sh("kubectl label deploy/web tier=front")
     sh("kubectl set image deploy/web main=web:2")
     eventually(lambda: images(wait_pods(api, "web", 2)) == ["web:2"] * 2)
-    has(sh.fails("kijabi undo deploy/web"), "- ", "web:2", "+ ", "busybox:1", "volume data", "use --yes")
+    has(sh.fails("kijabi undo deploy/web"), "- ", "web:2", "+ ", "busybox:1", "use --yes")
     assert sh.json("kijabi undo deploy/web --dry-run")["items"][0]["result"] == "planned"
     assert images([api.deployments.get("web")["spec"]["template"]]) == ["web:2"]
 
@@ -206,8 +187,8 @@ def test_undo_brings_a_namespace_back(api, sh):
     eventually(lambda: api.within("default").services.create(squatter))
 
     text = sh(f"kijabi undo ns/{api.namespace}", "y\n")
-    has(text, "before the deletion by kubernetes-admin", "run again: pod/ended", "create again: password")
-    has(text, "volume data and Secrets are not included", "service/taken created with a new address")
+    has(text, "before the deletion by kubernetes-admin", "run again: pod/ended", "secret/password created")
+    has(text, "service/taken created with a new address")
     assert "replicaset/" not in text and "pod/web" not in text and "endpoints" not in text
     wait_pods(api, "web", 2)
     wait_pods(api, "waiting", 1, bool)
@@ -302,6 +283,47 @@ def test_erasing_takes_the_copies_and_names_what_remains(api, sh):
     assert "hunter2" not in has(sh(everything), "unrelated")
     sh(f"kijabi history ns/{api.namespace} --erase -y")
     assert "unrelated" not in sh(everything)
+
+
+def test_erasing_a_text(api, sh):
+    leak = 'hunter"2!'
+    for name, value in [("mended", leak), ("unmended", leak), ("other", "harmless")]:
+        api.configmaps.create(named(name, data={"url": f"db://me:{value}@db"}))
+        api.secrets.create(named(name, stringData={"a": value}))
+    for name in ("mended", "other"):
+        api.configmaps.patch(name, {"data": {"url": "db://db"}})
+        api.secrets.delete(name)
+    has(sh.fails("kijabi history --erase-text db -y"), "takes 6 to")
+    has(editor(api, sh, "alice").fails("kijabi history --erase-text - -y", leak), "forbidden")
+    text = sh("kijabi history --erase-text - -y", leak + "\n")
+    has(
+        text,
+        "configmaps (1)",
+        "configmaps/unmended",
+        "has the text now",
+        "from the trash: 1",
+        "1 other items until",
+    )
+    assert "hunter" not in text + sh("kijabi history cm/mended")
+    has(sh("kijabi history cm/other"), "harmless")
+    assert [it["name"] for it in sh.json("kijabi trash")["items"]] == ["other"]
+    has(sh(f"kijabi history ns/{api.namespace} --erase -y"), "from the trash: 1")
+
+
+def test_the_server_selects_by_author_and_names_an_impersonator(api, sh):
+    eve = editor(api, sh, "eve")
+    api.pods.create(pod("web", schedulerName="none"))
+    sh("kubectl --as=eve label pod/web a=b")
+    eve("kubectl label pod/web c=d")
+    for step in range(5):
+        api.pods.patch("web/status", {"status": {"message": str(step)}})
+    has(sh("kijabi history --user eve"), "by kubernetes-admin as eve (", "by eve (")
+    assert "by eve" not in has(sh("kijabi history --user kubernetes-admin"), "as eve")
+    assert "system:" not in sh("kijabi history --no-system")
+    of = {"namespace": api.namespace, "resource": "pods", "limit": 1}
+    assert [it["user"] for it in api.get("/history/changes", omit="status", **of)["items"]] == ["eve"]
+    has(eve.fails("kijabi history --user kubernetes-admin"), "authors.history.kijabi.io")
+    assert "kubernetes-admin" not in has(eve("kijabi history --user eve -o json"), "updated")
 
 
 def test_users_text_stays_text(api, sh):

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -10,23 +11,23 @@ from urllib.parse import urlsplit
 import pytest
 import requests
 
-from harness import container, eventually, pod
+from harness import container, crds, eventually, pod
 from harness.browser import chromium
 from harness.bulk import Connections
 from harness.commands import Shell, has, moment, pki_of
 from harness.kubectl import CLIENTS
-from harness.lab import ROOT, hollow_cluster, run
+from harness.lab import ROOT, run
 from harness.objects import named
 from harness.workloads import wait_pods, workload
 
+NODES = 3
 PODS = int(os.environ.get("KIJABI_CONSOLE_PODS", 500))
 MARKUP = '<img src=x onerror="window.ran=1"><script>window.ran=1</script>'
 
 
-@pytest.fixture(scope="module")
-def hollow():
-    with hollow_cluster(3, "--ingress-ports=none") as admin:
-        yield admin
+@pytest.fixture
+def hollow(cluster):
+    return cluster
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +101,13 @@ def test_the_cluster_live_and_back_in_time(hollow, sh, tab):
         before = moment(api)
         alice("kubectl -n shop set resources deploy/search --requests=cpu=999")
         shows(tab, "1 in trouble", "search", "Unschedulable")
+        shows(tab, "The cluster has 1 fault", "Insufficient cpu", "last changed by alice")
+        assert tab.text(".causes .command") == "kijabi undo deployment/search -n shop"
         picture(tab, "overview")
+        tab.click("Timeline")
+        shows(tab, "Timeline", "search", "cart")
+        assert all(tab.count(f".lanes tr:first-child .{it}") for it in ("bad", "edit", "rollout", "failure"))
+        picture(tab, "timeline")
         tab.click("search")
         shows(tab, "has not finished its rollout", "the pod requests 999", "History", "alice", 'cpu: "999"')
         picture(tab, "object")
@@ -150,6 +157,29 @@ def test_what_was_not_examined_is_not_green(hollow, sh, tab):
         assert (tab.count(".verdict.done"), tab.count(".verdict.good")) == (1, 0)
 
 
+def test_every_kind_has_a_list_with_the_verdicts_of_why(hollow, sh, tab):
+    api = hollow.new_namespace()
+    sh(f"kubectl -n {api.namespace} create ingress shop --rule=shop.test/*=missing:80")
+    definition = crds.definition(api)
+    column = {"name": "Cargo", "type": "string", "jsonPath": ".cargo"}
+    definition["spec"]["versions"][0]["additionalPrinterColumns"] = [column]
+    crds.install(api, definition)[0].create(named("ark", cargo=MARKUP))
+    with console(sh, "-n", api.namespace) as url:
+        tab.open(url)
+        shows(tab, "service/missing does not exist", "ingress/shop")
+        for kind, parts in [
+            ("Boat", ["Cargo", MARKUP, "Not examined"]),
+            ("Ingress", ["Hosts", "shop.test", "Failing"]),
+        ]:
+            tab.click("All kinds")
+            tab.click(kind)
+            shows(tab, *parts)
+        picture(tab, "kind")
+        tab.click("shop")
+        shows(tab, "goes to service/missing", "kijabi undo --action=")
+        assert tab.count(".verdict.bad") == 1 and tab.problems == []
+
+
 def test_logs_and_annotations_stay_text(api, tab, tmp_path):
     printer = container(f"echo '{MARKUP}'; printf '\\033[2Jred\\n'; sleep 3600")
     api.start(pod("evil", printer, metadata={"annotations": {"note": "plain"}}))
@@ -162,7 +192,14 @@ def test_logs_and_annotations_stay_text(api, tab, tmp_path):
             assert tab.count("main img, main script") == 0
         api.exec("evil", "echo one more >/proc/1/fd/1")
         shows(tab, "one more")
+        tab.enter("search", "ONERROR")
+        assert "one more" not in shows(tab, "1 of 3 lines match") and tab.text("mark") == "onerror"
         picture(tab, "log")
+        tab.click("Pods")
+        eventually(lambda: re.search(r"\dm\s+[\d.]+ [KM]iB", tab.text()), "the pod's usage")
+        tab.click("Nodes")
+        shows(tab, "m of ", "iB of ")
+        picture(tab, "usage")
         assert tab.evaluate("window.ran") is None and tab.problems == []
 
 

@@ -84,7 +84,7 @@ def test_a_broken_deployment_a_deleted_namespace_and_a_lost_leader(lab, tmp_path
     has(mallory.fails("kijabi undo namespace/blog -y"), "forbidden")
 
     has(tell(admin, "kijabi undo deploy/web -n shop", "y\n"), "deployment/web restored")
-    has(tell(admin, "kijabi undo namespace/blog", "y\n"), "create again: db", "deployment/pages created")
+    has(tell(admin, "kijabi undo namespace/blog", "y\n"), "secret/db created", "deployment/pages created")
     all_is_well()
     assert admin("kubectl -n blog get configmap posts -o jsonpath={.data.first}") == "Hello"
     has(tell(admin, "kijabi trace deploy/web -n shop"), "by kubernetes-admin", "bd → db", "ready")

@@ -3,31 +3,13 @@
 import pytest
 
 from harness import container, crds, eventually
-from harness.commands import Shell, has, pki_of
-from harness.lab import hollow_cluster
+from harness.commands import has, pki_of
 from harness.objects import named
 from harness.storage import claim, persistent_volume
 from harness.workloads import owners, wait_pods, workload
 
 POLICY = "persistentVolumeReclaimPolicy"
 CLAIM = "data-db-0"
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    with hollow_cluster(1, "--ingress-ports=none") as admin:
-        yield admin
-
-
-@pytest.fixture
-def hollow(cluster):
-    return cluster.new_namespace()
-
-
-@pytest.fixture
-def sh(request, tmp_path):
-    api = request.getfixturevalue("hollow" if "hollow" in request.fixturenames else "api")
-    return Shell(api.kubeconfig, tmp_path, api.namespace)
 
 
 def database(api, retention, **spec):
@@ -104,13 +86,17 @@ def test_a_hanging_namespace_and_an_operators_claim(hollow, sh):
     hollow.persistentvolumeclaims.create(held)
     assert volume_of(hollow) == volume
     hollow.namespaces.delete(hollow.namespace)
-    has(sh.fails(f"kijabi undo ns/{hollow.namespace} -y"), f"{volume} set to Retain", "run this undo again")
+    hollow.persistentvolumeclaims.wait(CLAIM, lambda it: it["metadata"]["deletionTimestamp"])
+    has(
+        sh.fails(f"kijabi undo ns/{hollow.namespace} --dry-run"),
+        "lose finalizer example.com/hold",
+        "not safe yet",
+    )
+    text = sh(f"kijabi undo ns/{hollow.namespace} -y")
+    has(text, f"{volume} set to Retain", f"{CLAIM} released", f"{CLAIM} created", "boat/ark created")
+    assert "example.com/hold" in hollow.persistentvolumeclaims.get(CLAIM)["metadata"]["finalizers"]
     has(sh(f"kijabi undo pv/{volume} -y"), "could delete volume data")
     assert hollow.persistentvolumes.get(volume)["spec"][POLICY] == "Retain"
-
-    hollow.persistentvolumeclaims.patch(CLAIM, {"metadata": {"finalizers": None}})
-    hollow.namespaces.wait_gone(hollow.namespace)
-    has(sh(f"kijabi undo ns/{hollow.namespace} -y"), f"{CLAIM} created", "boat/ark created")
     assert volume_of(hollow) == volume
     (owner,) = hollow.persistentvolumeclaims.get(CLAIM)["metadata"]["ownerReferences"]
     assert owner["uid"] == boats.get("ark")["metadata"]["uid"]
@@ -156,5 +142,6 @@ def test_a_claim_on_another_volume_and_a_volume_of_another_claim(hollow, sh):
 
     delete()
     hollow.persistentvolumes.patch(volume, {"spec": {"claimRef": {"name": "other", "uid": None}}})
-    has(sh(f"kijabi undo pvc/{CLAIM} -y"), "gets a new, empty volume", "belongs to another claim")
+    has(sh.fails(f"kijabi undo pvc/{CLAIM} -y"), "gets a new, empty volume", "belongs to another claim")
+    has(sh(f"kijabi undo pvc/{CLAIM} -y --allow-empty-volumes"), f"{CLAIM} created")
     assert hollow.persistentvolumes.get(volume)["spec"]["claimRef"]["name"] == "other"

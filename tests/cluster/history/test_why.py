@@ -1,35 +1,13 @@
 """`kijabi why` and `trace`: on simulated nodes without a history, and with real containers."""
 
-import pytest
-
-from harness import container, eventually, pod
-from harness.commands import Shell, has, pki_of
-from harness.lab import hollow_cluster
+from harness import container, pod
+from harness.commands import has, pki_of, says
 from harness.objects import named
 from harness.pods import IDLE, container_status
 from harness.storage import claim, mounting, persistent_volume
 from harness.workloads import GATED, NOWHERE, job, name_of, wait_pods, workload
 
-
-@pytest.fixture(scope="module")
-def forgetful():
-    with hollow_cluster(4, "--ingress-ports=none", "--history-retention=0") as admin:
-        yield admin
-
-
-@pytest.fixture
-def hollow(forgetful):
-    return forgetful.new_namespace()
-
-
-@pytest.fixture
-def sh(request, tmp_path):
-    api = request.getfixturevalue("hollow" if "hollow" in request.fixturenames else "api")
-    return Shell(api.kubeconfig, tmp_path, api.namespace)
-
-
-def says(sh, subject, *parts):
-    return eventually(lambda: has(sh(f"kijabi why {subject}"), *parts))
+NODES, FLAGS = 4, ["--history-retention=0"]
 
 
 def test_each_node_says_why_it_refuses(hollow, sh):
@@ -87,11 +65,9 @@ def test_services(hollow, sh):
 
 
 def test_what_has_no_rule_is_not_called_healthy(hollow, sh):
-    sh("kubectl create ingress web --rule=shop.test/*=missing:80")
     sh("kubectl create cronjob web --image=web:1 --schedule=@yearly")
-    sh("kubectl create pdb web --selector=app=web --min-available=1")
     sh("kubectl create service externalname web --external-name=db.invalid")
-    for subject in ("ingress/web", "cronjob/web", "pdb/web", "svc/web", f"ns/{hollow.namespace}"):
+    for subject in ("cronjob/web", "svc/web", "sa/default"):
         answer = sh.json(f"kijabi why {subject}")
         assert answer["healthy"] is None and "not examined" in str(answer)
     sh("kubectl cordon hollow-0")
@@ -100,7 +76,9 @@ def test_what_has_no_rule_is_not_called_healthy(hollow, sh):
 
 
 def test_a_service_behind_a_network_policy(hollow, sh):
-    main = container(ports=[{"name": "http", "containerPort": 8080}])
+    main = container(
+        readinessProbe={"tcpSocket": {"port": 8080}}, ports=[{"name": "http", "containerPort": 8080}]
+    )
     hollow.start(pod("web", main, metadata={"labels": {"app": "web"}}))
     sh("kubectl expose pod web --port=80 --target-port=8080")
     hollow.networkpolicies.create(named("gate", spec={"podSelector": {}}))

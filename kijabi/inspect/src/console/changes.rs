@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::frame::{Page, badge, section};
+use super::frame::{Page, badge, command, section};
 use crate::diff::Mark;
 use crate::objects::Health;
 use crate::past::{Change, Changes, Filter, Operation};
@@ -17,11 +17,12 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
     let is_shown = |it: &Change| {
         history::is_news(it, &filter)
-            && (!page.place.view.is_empty() || is_users(it))
+            && (!page.place.view.is_empty() || !it.automatic)
             && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
     };
     // Most changes are passed over, so objects are fetched only for those that are shown.
-    let brief = Filter { without_objects: true, ..filter.clone() };
+    let omit = if page.place.view.is_empty() { "status,events,automatic" } else { "status" };
+    let brief = Filter { without_objects: true, ..filter.clone().omitting(omit) };
     let (mut changes, mut shown) = (Changes::new(&page.session, brief), Vec::new());
     changes.budget = limits::CHANGES_READ_FOR_PAGE;
     while shown.len() < most
@@ -42,14 +43,8 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow
     })
 }
 
-/// The overview has no room for what the cluster does by itself.
-fn is_users(change: &Change) -> bool {
-    let own = ["system:node:", "system:kube-", "system:serviceaccount:kube-system:"];
-    !own.iter().any(|start| change.user.starts_with(start))
-}
-
 async fn with_objects(page: &Page<'_>, filter: &Filter, change: Change) -> anyhow::Result<Change> {
-    if change.operation != Operation::Updated {
+    if change.operation != Operation::Updated || change.is_deletion() {
         return Ok(change);
     }
     let moment = Filter { since: Some(change.time), until: Some(change.time), ..filter.clone() };
@@ -83,7 +78,8 @@ fn entry(page: &Page<'_>, change: &Change) -> Markup {
                     (change.object())
                 }
                 span.faint { (change.namespace) }
-                span.author { b { (change.user) } " " span.faint { (change.means()) } }
+                @if let Some(line) = change.undo_line() { (command(&line)) }
+                span.author { b { (change.author()) } " " span.faint { (change.means()) } }
             }
             @if let Some(gap) = change.gap() { p.warning { (gap) } }
             @if !rows.is_empty() {

@@ -1,21 +1,27 @@
 //! What every page has: navigation, the namespace, the time slider. And the pieces that views share.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
 use super::lists::Items;
 use super::place::Place;
-use super::{Console, changes, object, overview, tables};
+use super::{Console, changes, kinds, object, overview, tables, timeline};
 use crate::objects::Health;
 use crate::past::Extent;
+use crate::resources::Catalog;
 use crate::session::{Session, api_path};
+use crate::why::Survey;
 use crate::{limits, moment};
 
-const VIEWS: [(&str, &str); 5] = [
+const VIEWS: [(&str, &str); 7] = [
     ("", "Overview"),
+    ("timeline", "Timeline"),
     ("workloads", "Workloads"),
     ("pods", "Pods"),
     ("nodes", "Nodes"),
+    ("kinds", "All kinds"),
     ("changes", "Changes"),
 ];
 /// The slider's positions; the age grows with the square of the distance from the last.
@@ -37,14 +43,33 @@ impl Page<'_> {
         namespace: &str,
         plural: &str,
     ) -> anyhow::Result<Items> {
-        self.console.lists.get(&self.session, &api_path(api_version, namespace, plural, "")).await
+        let path = api_path(api_version, namespace, plural, "");
+        let (mut items, now) =
+            (self.console.lists.get(&self.session, &path).await?, self.session.now());
+        for item in items.iter_mut().filter(|it| it.loops_until > Some(now)).map(Arc::make_mut) {
+            (item.state, item.health) = ("Restarting".to_owned(), Health::Bad);
+        }
+        Ok(items)
+    }
+
+    pub(super) async fn catalog(&self) -> anyhow::Result<Catalog> {
+        Catalog::discover(&self.console.session).await
+    }
+
+    /// What `kijabi why` says of the page's namespace.
+    pub(super) async fn survey(&self) -> anyhow::Result<Arc<Survey>> {
+        self.console.surveys.get(self).await
+    }
+
+    /// The page's time, by the server's clock if that is known.
+    pub(super) fn now(&self) -> Timestamp {
+        let servers = self.extent.as_ref().ok().map(|extent| extent.now);
+        self.session.at.or(servers).unwrap_or_else(|| self.session.now())
     }
 
     /// The time from `since` to the page's.
     pub(super) fn age(&self, since: Option<Timestamp>) -> String {
-        let now = self.session.at.or_else(|| self.extent.as_ref().ok().map(|extent| extent.now));
-        let own = || Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64);
-        let now = now.or_else(|| own().ok()).unwrap_or_default();
+        let now = self.now();
         since.map(|since| moment::length(now.duration_since(since))).unwrap_or_default()
     }
 
@@ -80,6 +105,11 @@ pub(super) fn badge(health: Health, text: &str) -> Markup {
     html! { span class={ "badge " (class(health)) } { (text) } }
 }
 
+/// A line to copy into a terminal.
+pub(super) fn command(line: &str) -> Markup {
+    html! { code.command title="Click to copy" { (line) } }
+}
+
 /// The markup, or in its place what kept it from being made.
 pub(super) fn or_error(result: anyhow::Result<Markup>) -> Markup {
     result.unwrap_or_else(|error| html! { p.error { (format!("{error:#}")) } })
@@ -106,6 +136,8 @@ pub(super) async fn page(console: &Console, place: Place) -> Markup {
         (_, "pods") => tables::pods_view(&page).await,
         (_, "nodes") => tables::nodes_view(&page).await,
         (_, "changes") => Ok(changes::view(&page).await),
+        (_, "timeline") => timeline::view(&page).await,
+        (_, "kinds") => kinds::view(&page).await,
         (_, "object") => object::view(&page).await,
         _ => Ok(overview::view(&page).await),
     };
@@ -136,8 +168,8 @@ fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
                             a.current[place.view == view] href=(place.view(view).link()) { (title) }
                         }
                     }
-                    @if ["workloads", "pods", "nodes", "changes"].contains(&place.view.as_str()) {
-                        input name="search" type="search" value=(place.search) placeholder="Filter"
+                    @if !["", "object"].contains(&place.view.as_str()) || place.tab == "log" {
+                        input name="search" type="search" value=(place.search) placeholder=(if place.tab == "log" { "Search the log" } else { "Filter" })
                             aria-label="Filter";
                     }
                     select name="namespace" aria-label="Namespace" {

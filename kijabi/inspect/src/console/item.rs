@@ -26,6 +26,7 @@ pub(super) struct Item {
     /// Containers of a pod, pods of a workload.
     pub(super) ready: (i64, i64),
     pub(super) restarts: i64,
+    pub(super) loops_until: Option<Timestamp>,
     pub(super) machine: Option<Box<Machine>>,
 }
 
@@ -109,6 +110,10 @@ impl From<Wire> for Item {
             health,
             ready,
             restarts: objects::container_statuses(&status).map(|it| it.int("restartCount")).sum(),
+            loops_until: objects::container_statuses(&status)
+                .filter_map(objects::loops_until)
+                .max()
+                .filter(|_| matches!(state, "Running" | "NotReady")),
             node: spec.node_name.clone(),
             machine: machine.map(Box::new),
         }
@@ -116,10 +121,10 @@ impl From<Wire> for Item {
 }
 
 fn node_state(spec: &Spec, status: &Value) -> (&'static str, Health) {
-    let pressures = ["MemoryPressure", "DiskPressure", "PIDPressure"];
+    let pressures = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
     match pressures.into_iter().find(|kind| condition(status, kind, "True").is_some()) {
         _ if condition(status, "Ready", "True").is_none() => ("NotReady", Health::Bad),
-        Some(pressure) => (pressure, Health::Waiting),
+        Some(pressure) => (pressure, Health::Bad),
         None if spec.unschedulable => ("Cordoned", Health::Waiting),
         None => ("Ready", Health::Good),
     }

@@ -3,15 +3,19 @@
 //! The browser never reaches the API and gets at most one page of rows, however large the cluster is.
 //! All that decides what a page shows is in its address (`place.rs`).
 
+mod causes;
 mod changes;
 mod frame;
 mod guard;
 mod item;
+mod kinds;
 mod lists;
 mod object;
 mod overview;
 mod place;
 mod tables;
+mod timeline;
+mod usage;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -45,6 +49,7 @@ struct Console {
     session: Session,
     guard: Guard,
     lists: Lists,
+    surveys: causes::Surveys,
 }
 
 pub(crate) async fn run(args: cli::Console) -> anyhow::Result<()> {
@@ -61,7 +66,12 @@ pub(crate) async fn run(args: cli::Console) -> anyhow::Result<()> {
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("cannot listen on port {}", args.port))?;
-    let console = Console { session, guard: Guard::new(), lists: Lists::default() };
+    let console = Console {
+        session,
+        guard: Guard::new(),
+        lists: Lists::default(),
+        surveys: Default::default(),
+    };
     let url = format!("http://{}/{}/{}", listener.local_addr()?, console.guard.token, first.link());
     terminal::print_line(url.trim_end_matches('?'))?;
     terminal::remark(
@@ -111,7 +121,7 @@ impl Console {
         };
         if file.is_empty() {
             let place = Place::parse(request.uri.query().unwrap_or_default());
-            let page = frame::page(self, place).await.into_string();
+            let page = Box::pin(frame::page(self, place)).await.into_string();
             let page = terminal::visible_but(&page, &['\n', '\t']).into_owned();
             return respond(StatusCode::OK, "text/html", page.into());
         }

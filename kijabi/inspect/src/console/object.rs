@@ -6,9 +6,9 @@ use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::{Page, or_error, section};
+use super::frame::{Page, class, or_error, section};
 use super::place::Place;
-use super::{changes, tables};
+use super::{causes, changes, tables};
 use crate::objects::{self, meta};
 use crate::past::Filter;
 use crate::resources::{Catalog, Target};
@@ -19,7 +19,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let (place, session) = (&page.place, &page.session);
     let mut parts = place.object.splitn(3, '/').map(str::to_owned);
     let [resource, namespace, name] = std::array::from_fn(|_| parts.next().unwrap_or_default());
-    let catalog = Catalog::discover(&session.at(None)).await?;
+    let catalog = page.catalog().await?;
     let target = catalog.target(&namespace, &[resource, name])?;
     let is_pod = target.is("pods");
     // The console has no use for a Secret's content, so it does not ask for it.
@@ -32,7 +32,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
         "log" => section("Log", log(page, object).await),
         "manifest" => section("Manifest", object.map(manifest).context("it does not exist")),
         _ => html! {
-            (or_error(verdict(page, &target, object).await))
+            (or_error(verdict(page, &catalog, &target, object).await))
             @if is_pod { (section("Trace", timeline(page, &catalog, &target).await)) }
             @if let Some(object) = object.filter(|_| !is_pod) {
                 (or_error(pods(page, &target, object).await))
@@ -54,7 +54,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 }
             }
             nav { @for (tab, title, is_shown) in tabs { @if is_shown {
-                @let link = Place { tab: tab.to_owned(), ..place.clone() }.link();
+                @let link = Place { tab: tab.to_owned(), search: String::new(), ..place.clone() }.link();
                 a.current[place.tab == tab] href=(link) { (title) }
             } } }
         }
@@ -64,22 +64,15 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
 
 async fn verdict(
     page: &Page<'_>,
+    catalog: &Catalog,
     target: &Target,
     object: Option<&Value>,
 ) -> anyhow::Result<Markup> {
-    let answer = why::of(&page.session, target, object).await?;
-    let tone = match answer.verdict {
-        why::Verdict::Unhealthy => "bad",
-        why::Verdict::NotExamined => "done",
-        why::Verdict::Healthy => "good",
-    };
+    let answer = Box::pin(why::of(&page.session, catalog, target, object)).await?;
     Ok(html! {
-        div class={ "verdict " (tone) } {
+        div class={ "verdict " (class(answer.health())) } {
             strong { (target) " " (answer.summary) }
-            @for reason in answer.reasons.iter().chain(&answer.last_change) {
-                p { (reason.text) }
-                @if !reason.details.is_empty() { pre { (reason.first_details().join("\n")) } }
-            }
+            @for reason in answer.reasons.iter().chain(&answer.last_change) { (causes::reason(reason)) }
         }
     })
 }
@@ -89,6 +82,11 @@ async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Resul
     if target.is("nodes") {
         rows = page.list("v1", &page.place.namespace, "pods").await?;
         rows.retain(|pod| pod.node == target.name);
+    } else if target.is("cronjobs.batch") {
+        let mut jobs = page.list("batch/v1", &target.namespace, "jobs").await?;
+        jobs.retain(|job| job.owner == meta(object, "uid"));
+        rows = page.list("v1", &target.namespace, "pods").await?;
+        rows.retain(|pod| jobs.iter().any(|job| job.uid() == pod.owner));
     } else {
         let own = objects::pods_of(&page.session, target, object).await?;
         let own: std::collections::HashSet<&str> = own.iter().map(|pod| meta(pod, "uid")).collect();
@@ -98,7 +96,7 @@ async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Resul
         rows = page.list("v1", &target.namespace, "pods").await?;
         rows.retain(|pod| own.contains(pod.uid()));
     }
-    Ok(section("Pods", Ok(tables::pods(page, rows))))
+    Ok(section("Pods", Ok(tables::pods(page, rows).await)))
 }
 
 /// A waterfall. Bars grow with the logarithm, or a day of running would hide the start.
@@ -136,7 +134,8 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
     let chosen = Some(page.place.log.as_str()).filter(|log| !log.is_empty());
     let chosen = chosen.or(names.first().copied()).unwrap_or_default();
     let (name, previous) = chosen.strip_prefix('-').map_or((chosen, false), |name| (name, true));
-    let text = page.session.log(pod, name, previous, limits::LOG_TAIL.0).await;
+    let extent = if page.place.search.is_empty() { limits::LOG_TAIL } else { limits::LOG_SEARCHED };
+    let text = page.session.log(pod, name, previous, extent).await;
     let choices = names.iter().flat_map(|name| {
         [
             ((*name).to_owned(), (*name).to_owned()),
@@ -149,8 +148,27 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
             @let link = Place { log, ..page.place.clone() }.link();
             a.current[is_current] href=(link) { (title) }
         } }
-        (or_error(text.map(|text| html! { div.log { pre { (text.replace("\r\n", "\n")) } } })))
+        (or_error(text.map(|text| log_lines(&text, &page.place.search))))
     })
+}
+
+/// The last lines that have the text, in any case.
+fn log_lines(log: &str, search: &str) -> Markup {
+    // Only ASCII, so that positions stay the same.
+    let wanted = search.to_ascii_lowercase();
+    let found: Vec<_> = log
+        .lines()
+        .filter_map(|line| Some((line, line.to_ascii_lowercase().find(&wanted)?)))
+        .collect();
+    let shown = &found[found.len().saturating_sub(limits::LOG_TAIL.0)..];
+    html! {
+        div.log { pre { @for &(line, at) in shown {
+            (line[..at]) @if !search.is_empty() { mark { (line[at..at + search.len()]) } } (line[at + search.len()..]) "\n"
+        } } }
+        @if !search.is_empty() {
+            p.pager { (found.len()) " of " (log.lines().count()) " lines match" @if shown.len() < found.len() { "; these are the last" } "." }
+        }
+    }
 }
 
 fn manifest(object: &Value) -> Markup {

@@ -1,15 +1,15 @@
-//! The first page: the cluster's health in a row of cards, its workloads, and the newest changes.
+//! The first page: what is wrong, a row of cards, the workloads, and the newest changes.
 
 use anyhow::Context as _;
 use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::changes;
-use super::frame::{Page, class, section};
+use super::frame::{Page, class, or_error, section};
 use super::item::Item;
 use super::lists::Items;
 use super::tables::{self, Running};
+use super::{causes, changes};
 use crate::moment;
 use crate::objects::{self, Health, meta};
 use crate::past::Filter;
@@ -23,7 +23,8 @@ type Card = anyhow::Result<(Health, String, String)>;
 
 pub(super) async fn view(page: &Page<'_>) -> Markup {
     let filter = Filter { namespace: page.place.namespace.clone(), ..Filter::default() };
-    let (running, nodes, components, changes) = tokio::join!(
+    let (causes, running, nodes, components, changes) = tokio::join!(
+        causes::list(page),
         Running::of(page),
         page.list("v1", "", "nodes"),
         components(page),
@@ -39,7 +40,7 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
     let workloads = borrowed(&running).map(|running| {
         let all = running.workloads();
         html! {
-            (tables::workloads(page, &all[..all.len().min(WORKLOADS)]))
+            (tables::workloads(page, &running.usage, &all[..all.len().min(WORKLOADS)]))
             @if all.is_empty() { p.pager { "Nothing here." } }
             @if all.len() > WORKLOADS {
                 p.pager { a href=(page.place.view("workloads").link()) { "All " (all.len()) " workloads" } }
@@ -47,6 +48,7 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
         }
     });
     html! {
+        (or_error(causes))
         div.cards { @for (title, card) in cards {
             @let (health, figure, line) =
                 card.unwrap_or_else(|error| (Health::Done, "Unknown".to_owned(), error.to_string()));

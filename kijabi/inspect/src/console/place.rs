@@ -16,6 +16,7 @@ pub(super) struct Place {
     pub(super) page: usize,
     /// `RESOURCE/NAMESPACE/NAME`, in the view `object`.
     pub(super) object: String,
+    /// Of an object, the part that is shown; of the kinds, a resource; of the timeline, its span.
     pub(super) tab: String,
     /// Whose log: a container's name, with a `-` before it for its previous run.
     pub(super) log: String,

@@ -1,6 +1,7 @@
 //! The tables of workloads, pods and nodes. What is in trouble comes first.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use kijabi_model::look::Look as _;
@@ -9,10 +10,13 @@ use maud::{Markup, html};
 
 use super::frame::{Page, badge, class};
 use super::item::Item;
+use super::kinds::word;
 use super::lists::Items;
+use super::usage::{Usage, amounts};
 use crate::limits;
-use crate::objects::Health;
+use crate::objects::{Health, size};
 use crate::session::code_of;
+use crate::why::Survey;
 
 /// API version, plural and kind.
 type Kind = (&'static str, &'static str, &'static str);
@@ -27,29 +31,31 @@ const KINDS: [Kind; 6] = [
 
 /// A workload that no other one owns, with all pods below it.
 pub(super) struct Workload<'a> {
-    kind: Kind,
-    item: &'a Item,
+    pub(super) kind: Kind,
+    /// By the rules of `kijabi why`.
+    health: Health,
+    pub(super) item: &'a Item,
     pods: Vec<&'a Item>,
 }
 
 impl Workload<'_> {
-    /// Its own state, or that of a pod that is worse off.
+    /// Its verdict, with a word from its worst pod or from itself that fits it.
     pub(super) fn state(&self) -> (Health, &str) {
-        let own = (self.item.health, self.item.state.as_str());
-        let is_job = self.kind.0 == "batch/v1";
-        let worst =
-            self.pods.first().filter(|pod| pod.health < own.0 && pod.state != "Terminating");
-        let is_unexamined = self.kind.2 == "CronJob" && own.0 == Health::Good;
-        let shown = if is_unexamined { (Health::Done, "Not examined") } else { own };
-        worst
-            .filter(|_| !is_job || own.0 == Health::Good)
-            .map_or(shown, |it| (it.health, it.state.as_str()))
+        let pod =
+            self.pods.first().filter(|pod| pod.health < Health::Good && pod.health == self.health);
+        let own = match (self.item.health, self.health) {
+            (Health::Done, Health::Good | Health::Waiting) => true,
+            (own, verdict) => own == verdict && self.kind.2 != "CronJob",
+        };
+        (self.health, pod.or(own.then_some(&self.item)).map_or(word(self.health), |it| &it.state))
     }
 }
 
 /// The pods of the page's namespace, and its workloads of each kind that the user may list.
 pub(super) struct Running {
     pub(super) pods: Items,
+    pub(super) usage: Usage,
+    survey: Arc<Survey>,
     owners: Vec<(Kind, Items)>,
 }
 
@@ -57,7 +63,12 @@ impl Running {
     pub(super) async fn of(page: &Page<'_>) -> anyhow::Result<Self> {
         let namespace = &page.place.namespace;
         let lists = KINDS.map(|(version, plural, _)| page.list(version, namespace, plural));
-        let (pods, lists) = tokio::join!(page.list("v1", namespace, "pods"), join_all(lists));
+        let (pods, lists, usage, survey) = tokio::join!(
+            page.list("v1", namespace, "pods"),
+            join_all(lists),
+            Usage::of(page, namespace, "pods"),
+            page.survey()
+        );
         let mut owners = Vec::new();
         for (kind, list) in KINDS.into_iter().zip(lists) {
             match list {
@@ -65,7 +76,7 @@ impl Running {
                 list => owners.push((kind, list?)),
             }
         }
-        Ok(Self { pods: pods?, owners })
+        Ok(Self { pods: pods?, usage, survey: survey?, owners })
     }
 
     pub(super) fn workloads(&self) -> Vec<Workload<'_>> {
@@ -82,7 +93,8 @@ impl Running {
         for (kind, item) in all.filter(|(_, item)| !parents.contains_key(&*item.owner)) {
             let mut pods = pods.remove(item.uid()).unwrap_or_default();
             pods.sort_by_key(|pod| pod.health);
-            found.push(Workload { kind, item, pods });
+            let health = self.survey.verdicts.get(item.uid()).map_or(Health::Done, |it| it.0);
+            found.push(Workload { kind, health, item, pods });
         }
         found.sort_by_key(|it| (it.state().0, it.item.namespace(), it.item.name()));
         found
@@ -96,15 +108,15 @@ pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Markup> {
         page.place.finds(&[it.item.name(), it.item.namespace(), it.kind.2, it.state().1])
     });
     let (rows, pager) = page.paged(&rows);
-    Ok(html! { section { h2 { "Workloads" } (workloads(page, rows)) (pager) } })
+    Ok(html! { section { h2 { "Workloads" } (workloads(page, &running.usage, rows)) (pager) } })
 }
 
-pub(super) fn workloads(page: &Page<'_>, rows: &[Workload<'_>]) -> Markup {
+pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -> Markup {
     html! {
         table {
             thead { tr {
                 th { "Name" } th { "Namespace" } th { "State" } th.number { "Ready" } th { "Pods" }
-                th.number { "Restarts" } th.number { "Age" }
+                th.number { "CPU" } th.number { "Memory" } th.number { "Restarts" } th.number { "Age" }
             } }
             tbody { @for row in rows {
                 @let item = row.item;
@@ -127,6 +139,7 @@ pub(super) fn workloads(page: &Page<'_>, rows: &[Workload<'_>]) -> Markup {
                             span.faint { "+" (row.pods.len() - limits::POD_CELLS) }
                         }
                     } }
+                    (usage.cells(&row.pods))
                     td.number { (row.pods.iter().map(|pod| pod.restarts).sum::<i64>()) }
                     td.number { (page.age(item.created)) }
                 }
@@ -138,16 +151,18 @@ pub(super) fn workloads(page: &Page<'_>, rows: &[Workload<'_>]) -> Markup {
 pub(super) async fn pods_view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let mut rows = page.list("v1", &page.place.namespace, "pods").await?;
     rows.retain(|it| page.place.finds(&[it.name(), it.namespace(), &it.node, &it.state]));
-    Ok(html! { section { h2 { "Pods" } (pods(page, rows)) } })
+    Ok(html! { section { h2 { "Pods" } (pods(page, rows).await) } })
 }
 
-pub(super) fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
+pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
+    let usage = Usage::of(page, &page.place.namespace, "pods").await;
     rows.sort_by_key(|pod| pod.health);
     let (rows, pager) = page.paged(&rows);
     html! {
         table {
             thead { tr {
                 th { "Name" } th { "Namespace" } th { "State" } th.number { "Ready" }
+                th.number { "CPU" } th.number { "Memory" }
                 th.number { "Restarts" } th { "Node" } th.number { "Age" }
             } }
             tbody { @for pod in rows { tr {
@@ -155,6 +170,7 @@ pub(super) fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
                 td { (pod.namespace()) }
                 td { (badge(pod.health, &pod.state)) }
                 td.number { (pod.ready.0) "/" (pod.ready.1) }
+                (usage.cells(&[pod]))
                 td.number { (pod.restarts) }
                 td { @if !pod.node.is_empty() {
                     a href=(page.place.object("nodes", "", &pod.node)) { (pod.node) }
@@ -170,7 +186,9 @@ pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let mut rows = page.list("v1", "", "nodes").await?;
     rows.retain(|it| page.place.finds(&[it.name(), &it.state]));
     rows.sort_by_key(|it| (it.health, !it.machine.as_ref().is_some_and(|it| it.is_master)));
-    let pods = page.list("v1", "", "pods").await.ok();
+    let (pods, usage, survey) =
+        tokio::join!(page.list("v1", "", "pods"), Usage::of(page, "", "nodes"), page.survey());
+    let (pods, survey) = (pods.ok(), survey.unwrap_or_default());
     let mut counts: HashMap<&str, i64> = HashMap::new();
     for pod in pods.iter().flatten().filter(|pod| pod.health != Health::Done) {
         *counts.entry(&pod.node).or_default() += 1;
@@ -190,13 +208,20 @@ pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
                     a href=(page.place.object("nodes", "", node.name())) { (node.name()) }
                     @if machine.is_master { " " span.faint { "control plane" } }
                 }
-                td { (badge(node.health, &node.state)) }
+                td { (badge(survey.verdicts.get(node.uid()).map_or(node.health, |it| it.0), &node.state)) }
                 td { (machine.address) }
                 td { @if pods.is_some() {
                     meter value=(count) max=(units("pods")) {} " " (count) "/" (units("pods"))
                 } }
-                td.number { (machine.allocatable.text("cpu")) }
-                td.number { (format!("{:.1} GiB", (units("memory") >> 20) as f64 / 1024.0)) }
+                @let (cpu, memory) = amounts(&machine.allocatable);
+                td.number {
+                    @if let Some((used, _)) = usage.get(&[node]) { meter value=(used) max=(cpu) {} " " (used) "m of " }
+                    (machine.allocatable.text("cpu"))
+                }
+                td.number {
+                    @if let Some((_, used)) = usage.get(&[node]) { meter value=(used) max=(memory) {} " " (size(used)) " of " }
+                    (size(memory))
+                }
                 td { (machine.version) }
                 td.number { (page.age(node.created)) }
             } } } }

@@ -6,8 +6,9 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::essence::{begins_deletion, essence, is_users_edit};
-use super::plan::Plan;
+use super::plan::{Plan, is_left_out};
 use super::revert::revert;
+use super::secrets;
 use crate::objects::{self, meta};
 use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::Target;
@@ -29,7 +30,11 @@ impl Earlier {
         plan: &mut Plan,
     ) -> anyhow::Result<Self> {
         plan.summary = format!("{target} as it was at {}", moment::show(time));
-        let object = session.at(Some(time)).find(&target.path()).await?;
+        let object = if target.is("secrets") {
+            secrets::at(session, &plan.trash, target, time).await?
+        } else {
+            session.at(Some(time)).find(&target.path()).await?
+        };
         let absent = || format!("{} did not exist at {}", target.in_full(), moment::show(time));
         Ok(Self { time, object: object.with_context(absent)?, edited: None })
     }
@@ -41,8 +46,13 @@ impl Earlier {
         extent: &Extent,
         plan: &mut Plan,
     ) -> anyhow::Result<Self> {
-        let change = last_change(session, target, extent).await?;
+        let mut change = last_change(session, target, extent).await?;
         let is_deletion = begins_deletion(&change);
+        if target.is("secrets") {
+            change.before =
+                Some(secrets::before(session, &plan.trash, target, change.revision()).await?);
+        }
+        plan.notes.extend(wider_action(session, &change).await);
         let what = if is_deletion { "deletion" } else { "change" };
         let (by, at) = (change.by(), moment::show(change.time));
         plan.summary = format!("{target} as it was before the {what}{by} at {at}");
@@ -73,7 +83,7 @@ impl Earlier {
                 [&self.object, after, current].map(|it| &it["metadata"]["managedFields"]);
             wanted["metadata"]["managedFields"] = revert(before, after, now).0;
         } else if replicas(&wanted).zip(replicas(current)).is_some_and(|(then, now)| then != now) {
-            let filter = Filter { since: Some(self.time), ..Filter::of(target) };
+            let filter = Filter { since: Some(self.time), ..Filter::of(target).omitting("status") };
             let scales =
                 |it: &Change| it.before.as_ref().map(replicas) != it.after.as_ref().map(replicas);
             if Changes::new(session, filter).find(scales).await?.is_some_and(|it| it.automatic) {
@@ -81,7 +91,9 @@ impl Earlier {
                 kept.push("spec.replicas".to_owned());
             }
         }
-        if !kept.is_empty() {
+        if !kept.is_empty() && plan.is_action {
+            plan.leave(format!("left as it was set since: {} of {target}", kept.join(", ")));
+        } else if !kept.is_empty() {
             plan.leave(format!("left as a controller has set it since: {}", kept.join(", ")));
         }
         Ok(wanted)
@@ -90,6 +102,19 @@ impl Earlier {
 
 pub(super) fn replicas(object: &Value) -> Option<i64> {
     object["spec"].int_opt("replicas")
+}
+
+/// A note if the command that made a change also changed other objects.
+async fn wider_action(session: &Session, change: &Change) -> Option<String> {
+    let line = change.undo_line()?;
+    let filter =
+        Filter { action: change.action_id.clone(), without_objects: true, ..Filter::default() };
+    let is_other = |it: &Change| !is_left_out(&it.resource) && it.object() != change.object();
+    let other = Changes::new(session, filter).find(is_other).await.ok()??;
+    Some(format!(
+        "the same action also changed others, such as {}; for all of it: {line}",
+        other.object()
+    ))
 }
 
 async fn last_change(
@@ -103,7 +128,8 @@ async fn last_change(
             || begins_deletion(change)
             || (was_alive && is_users_edit(change))
     };
-    let (mut changes, name) = (Changes::new(session, Filter::of(target)), target.in_full());
+    let (mut changes, name) =
+        (Changes::new(session, Filter::of(target).omitting("status")), target.in_full());
     match changes.find(is_it).await? {
         Some(change) if change.operation == Operation::Erased => {
             bail!("the past of {target} was erased at {}", moment::show(change.time))
@@ -115,6 +141,10 @@ async fn last_change(
                 limits::CHANGES_READ
             )
         }
+        None if target.is("namespaces") => bail!(
+            "found no earlier state of {name} that a user changed; for the last action in it: kijabi undo -n {}",
+            target.name
+        ),
         None => bail!("found no earlier state of {name} that a user changed; {}", extent.text()),
     }
 }

@@ -19,6 +19,8 @@ const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
     "node.alpha.kubernetes.io/",
     kijabi_client::ANNOUNCED_BY,
 ];
+/// The field manager of undo's writes, until it has given the fields back.
+pub(super) const MANAGER: &str = "kijabi-undo";
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 
 fn is_controllers(annotation: &str) -> bool {
@@ -59,7 +61,11 @@ pub(crate) fn is_users_edit(change: &Change) -> bool {
         (Some(before), Some(after)) => {
             !change.automatic && !change.is_status() && essence(before) != essence(after)
         }
-        _ => false,
+        _ => {
+            change.resource == "secrets"
+                && change.operation == Operation::Updated
+                && !change.automatic
+        }
     }
 }
 
@@ -136,6 +142,31 @@ pub(super) fn with_managers(written: &Value, earlier: &Value) -> Value {
         object["metadata"]["managedFields"] = [managers, of(written, true)].concat().into();
     }
     object
+}
+
+/// Whether an undo has written `current`, and was cut off before it gave owners and managers back.
+pub(super) fn is_unfinished(current: &Value, earlier: &Value) -> bool {
+    let is_ours =
+        |it: &Value| it["metadata"].list("managedFields").iter().any(|it| it["manager"] == MANAGER);
+    is_ours(current) && !is_ours(&with_managers(current, earlier)) && !differs(current, earlier)
+}
+
+pub(super) fn differs(current: &Value, earlier: &Value) -> bool {
+    essence(&update(current, earlier)) != essence(current)
+}
+
+/// A Secret for showing: its keys, and whether each value is the same in `other`.
+pub(super) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Value {
+    let mut masked = secret.clone();
+    for place in ["/data", "/metadata/annotations"] {
+        for (key, value) in
+            masked.pointer_mut(place).and_then(Value::as_object_mut).into_iter().flatten()
+        {
+            let is_same = other.and_then(|it| it.pointer(place)).is_none_or(|it| it[key] == *value);
+            *value = if is_same { "(hidden)".into() } else { format!("(hidden, {label})").into() };
+        }
+    }
+    masked
 }
 
 /// A Service that leaves its address and node ports to the cluster.

@@ -1,171 +1,169 @@
-//! `kijabi undo`: shows a plan, asks, and carries it out with ordinary writes. It never deletes.
+//! `kijabi undo`: shows a plan, asks, and carries it out with ordinary writes.
+//!
+//! It deletes only what an action that is undone had created. A plan follows from the history and
+//! the present alone, so an undo that was cut off can be run again.
 
+mod action;
+mod cascade;
 mod earlier;
 pub(crate) mod essence;
 mod plan;
+mod planner;
+mod report;
 mod revert;
+mod secrets;
 mod volumes;
 mod writer;
 
 use anyhow::{Context as _, bail, ensure};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use self::essence::essence;
-use self::plan::{Plan, Write};
+use self::plan::{ADMISSION, Plan};
+use self::planner::Planner;
+use self::report::Report;
 use self::writer::Writer;
 use crate::cli::Undo;
-use crate::diff;
-use crate::resources::{self, CLAIMS, DEFINITIONS, Resource, Target};
-use crate::terminal::{self, Screen, Tone};
+use crate::objects::meta;
+use crate::past::Extent;
+use crate::resources::{Catalog, DEFINITIONS, Resource};
+use crate::session::Session;
+use crate::{limits, terminal};
 
-const NOT_INCLUDED: &str = "volume data and Secrets are not included";
 const AT_RISK: &str = "the volumes are not safe yet: delete no pod and remove no finalizer";
 
 pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
-    let display = &args.subject.display;
-    ensure!(!display.is_json() || args.yes || args.dry_run, "-o json needs --yes or --dry-run");
-    let (session, mut catalog, target) = resources::open(&args.subject).await?;
-    let mut plan = plan::make(&session, &catalog, &target, args.to.as_deref()).await?;
-    if plan.next.is_none() && plan.rescues.is_empty() {
-        plan.notes.push(NOT_INCLUDED.to_owned());
-    }
-    for write in plan.writes.iter().filter(|it| it.target.is(DEFINITIONS)) {
-        catalog.add(Resource::defined_by(&write.earlier));
-    }
-    let (screen, items) = (Screen::new(display), display.is_json().then(Vec::new));
-    let mut report =
-        Report { screen, items, failures: 0, is_planned: args.dry_run, named: &target };
-    if !display.is_json() {
-        show(&mut report.screen, &plan, &target)?;
-    }
-    let trial = Writer { session: &session, catalog: &catalog, dry_run: true };
-    if let [only] = plan.writes.as_slice() {
-        trial.write(only).await.context("the write would be refused")?;
-    }
-    let steps = plan.rescues.len() + plan.writes.len();
-    if !(args.yes || args.dry_run || steps == 0) {
-        terminal::confirm("Write this?")?;
-    }
-    let outcome = carry_out(&Writer { dry_run: false, ..trial }, &plan, &mut report).await;
-    if let Some(items) = &report.items {
-        terminal::print_json(
-            &json!({"summary": plan.summary, "notes": plan.notes, "items": items}),
-        )?;
-    }
-    outcome?;
-    ensure!(report.failures == 0, "{} of {steps} writes failed", report.failures);
-    match plan.next {
-        Some(_) if args.dry_run && steps > 0 => {
-            bail!("{target} is still being deleted, and {AT_RISK}")
-        }
-        Some(next) => bail!("{target} is still being deleted, which cannot be cancelled. {next}"),
-        None => Ok(()),
-    }
+    ensure!(
+        !args.display.is_json() || args.yes || args.dry_run,
+        "-o json needs --yes or --dry-run"
+    );
+    let mut report = Report::new(&args);
+    let outcome = undo(&args, &mut report).await;
+    report.finish().and(outcome)
 }
 
-async fn carry_out(
-    writer: &Writer<'_>,
-    plan: &Plan,
-    report: &mut Report<'_>,
-) -> anyhow::Result<()> {
+async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
+    let session = Session::open(&args.connection).await?;
+    let mut catalog = Catalog::discover(&session).await?;
+    let named = (!args.words.is_empty()).then(|| catalog.object(&session.namespace, &args.words));
+    let (mut target, extent) = (named.transpose()?, Extent::of(&session).await?);
+    if let Some(warning) = &extent.warning {
+        bail!("nothing can be undone now: {warning}");
+    }
+    let to = args.to.as_deref().map(|text| extent.moment(text)).transpose()?;
+    let mut changes = Vec::new();
+    if target.is_none() || args.action.is_some() || args.user.is_some() {
+        changes = action::find(&session, args, target.take().as_ref()).await?;
+    }
+    for definition in
+        changes.iter().filter(|it| it.resource == DEFINITIONS).flat_map(|it| &it.before)
+    {
+        catalog.add(Resource::defined_by(definition));
+    }
+    report.namespace = match &target {
+        Some(target) if target.is("namespaces") => target.name.clone(),
+        Some(target) => target.namespace.clone(),
+        None => args.connection.namespace.clone().unwrap_or_default(),
+    };
+    // An owner's deletion may end before that of its claims.
+    for _ in 0..limits::OWNERS {
+        let planner = Planner::new(&session, &catalog).await?;
+        let plan = match &target {
+            Some(target) => Box::pin(planner.of_object(&extent, target, to)).await?,
+            None => Box::pin(planner.of_action(&extent, &changes)).await?,
+        };
+        for write in plan.writes.iter().filter(|it| it.target.is(DEFINITIONS)) {
+            catalog.add(Resource::defined_by(&write.earlier));
+        }
+        report.show(&plan)?;
+        let writer = Writer { session: &session, catalog: &catalog, dry_run: false };
+        approve(args, &writer, &plan).await?;
+        carry_out(&writer, &plan, report).await?;
+        let Some((hanging, _)) = plan.hanging.first() else { return Ok(()) };
+        ensure!(
+            !args.dry_run || plan.rescues.is_empty(),
+            "{hanging} is still being deleted, and {AT_RISK}"
+        );
+        if args.dry_run || !plan.waits || !has_ended(&session, &plan).await? {
+            bail!("{hanging} is still being deleted, which cannot be cancelled. {}", plan.next);
+        }
+    }
+    bail!("objects keep being deleted: run this undo again")
+}
+
+async fn approve(args: &Undo, writer: &Writer<'_>, plan: &Plan) -> anyhow::Result<()> {
+    if let [only] = plan.writes.as_slice()
+        && plan.removals.is_empty()
+    {
+        Writer { dry_run: true, ..*writer }
+            .write(only)
+            .await
+            .context("the write would be refused")?;
+    }
+    if args.dry_run || plan.steps() == 0 {
+        return Ok(());
+    }
+    ensure!(
+        plan.emptied.is_empty() || args.allow_empty_volumes,
+        "nothing was written, because the data of {} cannot be brought back. To start without it, add --allow-empty-volumes",
+        plan.emptied.join(", ")
+    );
+    if args.yes { Ok(()) } else { terminal::confirm("Write this?") }
+}
+
+/// Waits for the deletions in progress; whether all have ended.
+async fn has_ended(session: &Session, plan: &Plan) -> anyhow::Result<bool> {
+    let (mut polls, pause) = limits::DELETION_POLLS;
+    for (target, uid) in &plan.hanging {
+        terminal::remark(&format!("Waiting for the deletion of {target} to end."));
+        while session.find(&target.path()).await?.is_some_and(|it| meta(&it, "uid") == uid) {
+            if polls == 0 {
+                return Ok(false);
+            }
+            polls -= 1;
+            tokio::time::sleep(pause).await;
+        }
+    }
+    Ok(true)
+}
+
+async fn carry_out(writer: &Writer<'_>, plan: &Plan, report: &mut Report) -> anyhow::Result<()> {
+    let unshown = || (None, Value::Null);
     for rescue in &plan.rescues {
         let sides = (Some(rescue.shown.clone()), rescue.applied_to(&rescue.shown));
         report.step(&rescue.target, sides, writer.rescue(rescue)).await?;
     }
     ensure!(report.failures == 0, "nothing else was written, and {AT_RISK}");
-    let mut claims = Vec::new();
+    for (target, shown) in &plan.releases {
+        report.step(target, unshown(), writer.release(target, shown)).await?;
+    }
+    // A new webhook may be what refuses the writes.
+    let (gates, others): (Vec<_>, Vec<_>) =
+        plan.removals.iter().partition(|it| it.0.resource.group == ADMISSION);
+    for (target, shown) in gates {
+        report.step(target, unshown(), writer.remove(target, shown)).await?;
+    }
+    let mut orphans = Vec::new();
     for write in &plan.writes {
-        let is_written = report.step(&write.target, write.sides(), writer.write(write)).await?;
-        if is_written && write.current.is_none() && write.target.is(CLAIMS) {
-            claims.push(write);
+        let (target, failures) = (&write.target, report.failures);
+        if report.step(target, write.sides(), writer.write(write)).await? && write.awaits_owners() {
+            orphans.push(write);
         }
-    }
-    for claim in claims {
-        writer.adopt(claim).await.with_context(|| format!("{} lacks its owner", claim.target))?;
-    }
-    Ok(())
-}
-
-/// The results of the steps: printed at once, or collected for JSON.
-struct Report<'a> {
-    screen: Screen,
-    items: Option<Vec<Value>>,
-    failures: usize,
-    /// Whether steps are listed without being taken.
-    is_planned: bool,
-    named: &'a Target,
-}
-
-impl Report<'_> {
-    /// Takes a step; whether it was written.
-    async fn step(
-        &mut self,
-        target: &Target,
-        (before, after): (Option<Value>, Value),
-        writing: impl Future<Output = anyhow::Result<String>>,
-    ) -> anyhow::Result<bool> {
-        let outcome = if self.is_planned { Ok("planned".to_owned()) } else { writing.await };
-        let is_written = outcome.is_ok() && !self.is_planned;
-        self.failures += usize::from(outcome.is_err());
-        let (tone, result) = match outcome {
-            Ok(done) => (Tone::Green, done),
-            Err(error) => (Tone::Red, format!("failed: {error:#}")),
-        };
-        if let Some(items) = &mut self.items {
-            let object = target.to_string();
-            items.push(
-                json!({"object": object, "result": result, "before": before, "after": after}),
-            );
-        } else if !self.is_planned {
-            self.screen.put(Tone::Plain, label(target, self.named) + " ").line(tone, result);
-            self.screen.flush()?;
-        }
-        Ok(is_written)
-    }
-}
-
-/// With its namespace, unless that follows from the object that the user `named`.
-fn label(target: &Target, named: &Target) -> String {
-    if named.namespace.is_empty() && !named.is("namespaces") {
-        target.in_full()
-    } else {
-        target.to_string()
-    }
-}
-
-impl Write {
-    /// What is there and what will be, for showing.
-    fn sides(&self) -> (Option<Value>, Value) {
-        match &self.current {
-            Some(current) => {
-                (Some(essence(current)), essence(&essence::update(current, &self.earlier)))
-            }
-            None => (None, essence::creation(&self.earlier)),
-        }
-    }
-}
-
-fn show(screen: &mut Screen, plan: &Plan, named: &Target) -> anyhow::Result<()> {
-    screen.line(Tone::Bold, format!("Back to {}:", plan.summary));
-    for rescue in &plan.rescues {
-        screen.line(Tone::Green, format!("  ~ {}: to be {}", rescue.target, rescue.text()));
-    }
-    for write in &plan.writes {
-        let (before, after) = write.sides();
-        if before.is_none() && plan.writes.len() > 1 {
-            screen.line(Tone::Green, format!("  + {}", label(&write.target, named)));
-        } else {
-            diff::print(screen, &diff::between(before.as_ref(), Some(&after)));
-        }
-    }
-    if plan.writes.is_empty() && plan.rescues.is_empty() && plan.next.is_none() {
-        screen.line(
-            Tone::Plain,
-            if plan.is_partial { "  nothing to write" } else { "  nothing differs" },
+        let is_missing = report.failures > failures && write.current.is_none();
+        ensure!(
+            !(is_missing && write.is_foundation()),
+            "stopped, so that nothing starts without {target}; this undo can be run again"
         );
     }
-    for note in &plan.notes {
-        screen.line(Tone::Yellow, format!("Note: {note}"));
+    for (target, item) in &plan.revivals {
+        report.step(target, unshown(), writer.revive(item)).await?;
     }
-    screen.flush()
+    for write in orphans {
+        writer.adopt(write).await.with_context(|| format!("{} lacks its owner", write.target))?;
+    }
+    // What could not be restored may still need them.
+    for (target, shown) in if report.failures == 0 { others } else { Vec::new() } {
+        report.step(target, unshown(), writer.remove(target, shown)).await?;
+    }
+    ensure!(report.failures == 0, "{} of {} writes failed", report.failures, plan.steps());
+    Ok(())
 }

@@ -1,36 +1,47 @@
-//! Decides what `undo` would write. Writes nothing.
+//! What `undo` would write, in which order, and what it must say about that. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::HashSet;
 
-use anyhow::ensure;
-use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::earlier::Earlier;
-use super::essence::{self, begins_deletion, essence};
-use super::volumes::{self, Rescue, Volumes};
-use crate::objects::{self, meta};
-use crate::past::{Changes, Extent, Filter, Operation};
-use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Resource, Target};
-use crate::session::{Session, code_of};
+use super::essence::{self, essence};
+use super::volumes::Rescue;
+use crate::resources::{CLAIMS, DEFINITIONS, Target};
+use crate::{objects, trash};
 
-/// What the history does not keep, and what is not worth bringing back.
-const LEFT_OUT: [&str; 4] =
-    ["secrets", "leases.coordination.k8s.io", "events", "events.events.k8s.io"];
+pub(super) const RBAC: &str = "rbac.authorization.k8s.io";
+pub(super) const ADMISSION: &str = "admissionregistration.k8s.io";
 /// What pods need or are restricted by comes before them.
-const FIRST: [&str; 10] = [
+const FIRST: [&str; 16] = [
     DEFINITIONS,
     "namespaces",
+    "priorityclasses.scheduling.k8s.io",
+    "storageclasses.storage.k8s.io",
     "serviceaccounts",
+    "clusterroles.rbac.authorization.k8s.io",
+    "clusterrolebindings.rbac.authorization.k8s.io",
     "roles.rbac.authorization.k8s.io",
     "rolebindings.rbac.authorization.k8s.io",
     "networkpolicies.networking.k8s.io",
+    "secrets",
     "configmaps",
     "limitranges",
+    "persistentvolumes",
     CLAIMS,
     "services",
 ];
+
+/// What the history does not keep, and what is not worth bringing back.
+pub(super) fn is_left_out(resource: &str) -> bool {
+    [
+        "leases.coordination.k8s.io",
+        "events",
+        "events.events.k8s.io",
+        "ipaddresses.networking.k8s.io",
+    ]
+    .contains(&resource)
+}
 
 pub(super) struct Write {
     pub(super) target: Target,
@@ -43,14 +54,28 @@ pub(super) struct Write {
 pub(super) struct Plan {
     /// Which state is brought back.
     pub(super) summary: String,
+    pub(super) is_action: bool,
+    pub(super) trash: trash::Contents,
     /// These come first, and nothing else is written unless all succeed.
     pub(super) rescues: Vec<Rescue>,
+    /// Objects whose foreign finalizers hold up a deletion.
+    pub(super) releases: Vec<(Target, Value)>,
     pub(super) writes: Vec<Write>,
+    /// Volumes to take from the trash once their claims exist.
+    pub(super) revivals: Vec<(Target, trash::Item)>,
+    /// What the action created, as it is now.
+    pub(super) removals: Vec<(Target, Value)>,
     pub(super) notes: Vec<String>,
+    /// Claims that would get an empty volume.
+    pub(super) emptied: Vec<String>,
     /// Whether a note names a difference that the writes leave.
     pub(super) is_partial: bool,
-    /// While the object is still being deleted: what to do once its volumes are safe.
-    pub(super) next: Option<String>,
+    /// What is still being deleted, with its UID. Nothing is restored before it is gone.
+    pub(super) hanging: Vec<(Target, String)>,
+    /// Whether those deletions end by themselves.
+    pub(super) waits: bool,
+    /// What to do if they do not.
+    pub(super) next: String,
 }
 
 impl Plan {
@@ -59,194 +84,103 @@ impl Plan {
         self.is_partial = true;
         self.notes.push(note);
     }
+
+    pub(super) fn steps(&self) -> usize {
+        self.rescues.len()
+            + self.releases.len()
+            + self.writes.len()
+            + self.revivals.len()
+            + self.removals.len()
+    }
+
+    /// Drops repetitions, orders the writes, and adds the notes that follow from them.
+    pub(super) fn finished(mut self) -> Self {
+        if !self.hanging.is_empty() {
+            self.summary.push_str(", step 1 of 2");
+            // A claim goes with the pods of a workload that was deleted, too.
+            self.waits |= self.writes.iter().any(|it| it.earlier["spec"].has("template"));
+            (self.writes, self.revivals, self.removals, self.emptied) = Default::default();
+        }
+        unique(&mut self.rescues, |it| it.target.path());
+        unique(&mut self.releases, |it| it.0.path());
+        unique(&mut self.writes, |it| it.target.resource.id() + &it.target.in_full());
+        unique(&mut self.revivals, |it| it.0.path());
+        unique(&mut self.emptied, String::clone);
+        self.writes.sort_by_cached_key(|write| {
+            let id = write.target.resource.id();
+            let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
+            // Owners come first, but not those of claims and Secrets, which would make new ones.
+            let is_dependent =
+                write.earlier["metadata"].has("ownerReferences") && !write.is_foundation();
+            // A new quota refuses everything until its use has been counted, a webhook until it runs.
+            let is_gate = id == "resourcequotas" || write.target.resource.group == ADMISSION;
+            (is_gate && write.current.is_none(), is_dependent, first)
+        });
+        self.notes.extend(self.writes.iter().filter_map(Write::warning));
+        unique(&mut self.notes, String::clone);
+        self
+    }
 }
 
-pub(super) async fn make(
-    session: &Session,
-    catalog: &Catalog,
-    target: &Target,
-    to: Option<&str>,
-) -> anyhow::Result<Plan> {
-    let extent = Extent::of(session).await?;
-    ensure!(!target.is("secrets"), "the history keeps no content of Secrets");
-    let current = session.find(&target.path()).await?;
-    let mut plan = Plan::default();
-    let to = to.map(|text| extent.moment(text)).transpose()?;
-    if let Some(current) = current.as_ref().filter(|it| objects::is_terminating(it)) {
-        plan.summary = format!("{target} as it was before its deletion, step 1 of 2");
-        let mut volumes = Volumes { session, catalog, plan: &mut plan };
-        let next = volumes.during_deletion(target, current).await?;
-        return Ok(Plan { next: Some(next), ..plan });
-    }
-    let earlier = match to {
-        Some(time) => Earlier::at(session, target, time, &mut plan).await?,
-        None => Earlier::before_last_change(session, target, &extent, &mut plan).await?,
-    };
-    let (time, is_whole) = (earlier.time, earlier.edited.is_none());
-    plan.notes.extend(extent.warnings(time));
-    itself(session, catalog, target, current, &earlier, &mut plan).await?;
-    if is_whole && target.is("namespaces") {
-        contents(session, catalog, &target.name, time, &mut plan).await?;
-        lost_secrets(session, &target.name, time, &mut plan).await;
-    } else if is_whole && target.is(DEFINITIONS) {
-        custom_objects(session, &earlier, &mut plan).await?;
-    }
-    let mut volumes = Volumes { session, catalog, plan: &mut plan };
-    if target.is(CLAIMS) {
-        volumes.restore_claim(target.clone(), earlier.object, time).await?;
-    } else if is_whole || !target.namespace.is_empty() && earlier.object.has("spec") {
-        volumes.restore_claims_of(target, &earlier.object, time).await?;
-    }
-    plan.writes.sort_by_cached_key(|write| {
-        let id = write.target.resource.id();
-        let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
-        // Owners come first, but not those of claims, which would create empty ones.
-        let is_dependent = write.earlier["metadata"].has("ownerReferences")
-            && ![CLAIMS, DEFINITIONS, "namespaces"].contains(&id.as_str());
-        // A new quota refuses everything until its use has been counted.
-        (id == "resourcequotas", is_dependent, first)
-    });
-    Ok(plan)
+fn unique<T>(all: &mut Vec<T>, key: impl Fn(&T) -> String) {
+    let mut seen = HashSet::new();
+    all.retain(|it| seen.insert(key(it)));
 }
 
-/// Adds the write of the named object. A missing claim is left to [`Volumes`].
-async fn itself(
-    session: &Session,
-    catalog: &Catalog,
-    target: &Target,
-    current: Option<Value>,
-    earlier: &Earlier,
-    plan: &mut Plan,
-) -> anyhow::Result<()> {
-    if current.is_none() && target.is(CLAIMS) {
-        return Ok(());
+impl Write {
+    /// Whether workloads must not start without it.
+    pub(super) fn is_foundation(&self) -> bool {
+        [DEFINITIONS, "namespaces", CLAIMS, "secrets"].iter().any(|id| self.target.is(id))
     }
-    if let Some(owner) = objects::controller(current.as_ref().unwrap_or(&earlier.object)) {
-        let owner = objects::referred(owner);
-        ensure!(current.is_some(), "{target} belonged to {owner}, which makes its own: undo that");
-        plan.notes.push(format!("{owner} controls it, and may change it again"));
-    }
-    // The history has it in the version in which it was stored.
-    let versioned = catalog.in_version(target, earlier.object.text("apiVersion"))?;
-    let current = match current {
-        Some(_) if versioned.path() != target.path() => session.find(&versioned.path()).await?,
-        current => current,
-    };
-    let mut wanted = earlier.object.clone();
-    if let Some(current) = &current {
-        wanted = earlier.applied_to(session, target, current, plan).await?;
-        if let Some(note) = volumes::spare_data(target, current, &mut wanted) {
-            plan.leave(note);
-        }
-    }
-    if current.as_ref().is_none_or(|it| essence(&essence::update(it, &wanted)) != essence(it)) {
-        plan.writes.push(Write { target: versioned, current, earlier: wanted });
-    }
-    Ok(())
-}
 
-/// Adds the objects that a definition had and lacks now. Without it they cannot be listed as they were.
-async fn custom_objects(
-    session: &Session,
-    definition: &Earlier,
-    plan: &mut Plan,
-) -> anyhow::Result<()> {
-    let mut resource = Resource::defined_by(&definition.object);
-    let filter =
-        Filter { resource: resource.id(), since: Some(definition.time), ..Filter::default() };
-    let (mut changes, mut then) = (Changes::new(session, filter), BTreeMap::new());
-    while let Some(change) = changes.next().await? {
-        let place = (change.namespace.clone(), change.name.clone());
-        if change.time > definition.time && (begins_deletion(&change) || then.contains_key(&place))
-        {
-            then.insert(place, change.before);
-        }
+    /// Whether it gets its owners after all other writes.
+    pub(super) fn awaits_owners(&self) -> bool {
+        self.earlier["metadata"].has("ownerReferences")
+            && self.current.as_ref().is_none_or(|it| essence::is_unfinished(it, &self.earlier))
     }
-    if changes.has_more() {
-        plan.notes.push(
-            "there are too many changes to find all its objects: use `undo namespace/NAME --to`"
-                .into(),
-        );
-    }
-    let mut generated = 0;
-    for ((namespace, name), earlier) in then {
-        let Some(earlier) = earlier else { continue };
-        earlier.text("apiVersion").clone_into(&mut resource.api_version);
-        let target = resource.target(&namespace, &name);
-        if essence::is_generated(&earlier) {
-            generated += 1;
-        } else if session.find(&target.path()).await?.is_none() {
-            plan.writes.push(Write { target, current: None, earlier });
-        }
-    }
-    plan.notes
-        .extend((generated > 0).then(|| format!("left to their controllers: {generated} objects")));
-    Ok(())
-}
 
-/// Adds the objects that a namespace had at `time` and lacks now, except for claims.
-async fn contents(
-    session: &Session,
-    catalog: &Catalog,
-    namespace: &str,
-    time: Timestamp,
-    plan: &mut Plan,
-) -> anyhow::Result<()> {
-    let then = session.at(Some(time));
-    let (mut generated, mut existing, mut ended, mut unread) = (0, 0, Vec::new(), Vec::new());
-    let mut selecting = Vec::new();
-    for resource in catalog.in_namespaces() {
-        if resource.id() == CLAIMS || LEFT_OUT.contains(&resource.id().as_str()) {
-            continue;
-        }
-        let all = resource.target(namespace, "");
-        let items = match then.list(&all.path(), &[]).await {
-            Err(error) if matches!(code_of(&error), Some(400 | 403..=405)) => {
-                unread.push(resource.id());
-                continue;
+    /// What is there and what will be, for showing.
+    pub(super) fn sides(&self) -> (Option<Value>, Value) {
+        let (before, after) = match &self.current {
+            Some(current) => {
+                (Some(essence(current)), essence(&essence::update(current, &self.earlier)))
             }
-            items => items?,
+            None => (None, essence::creation(&self.earlier)),
         };
-        for mut earlier in items.into_iter().filter(|item| !objects::is_terminating(item)) {
-            earlier["apiVersion"] = resource.api_version.as_str().into();
-            earlier["kind"] = resource.kind.as_str().into();
-            let target = resource.target(namespace, meta(&earlier, "name"));
-            if target.is("services") && earlier["spec"].size("selector") > 0 {
-                selecting.push(target.name.clone());
-            }
-            if essence::is_generated(&earlier) {
-                generated += 1;
-            } else if essence::has_ended(&earlier) {
-                ended.push(target.to_string());
-            } else if session.find(&target.path()).await?.is_some() {
-                existing += 1;
-            } else {
-                plan.writes.push(Write { target, current: None, earlier });
-            }
+        if !self.target.is("secrets") {
+            return (before, after);
         }
+        let masked = before.as_ref().map(|it| essence::masked(it, Some(&after), "present"));
+        (masked, essence::masked(&after, before.as_ref(), "earlier"))
     }
-    plan.writes.retain(|it| !(it.target.is("endpoints") && selecting.contains(&it.target.name)));
-    let notes = [
-        (generated, format!("left to their controllers: {generated} objects, such as pods")),
-        (existing, format!("left as they are: {existing} objects that exist now")),
-        (ended.len(), format!("left out, so that they do not run again: {}", ended.join(", "))),
-        (unread.len(), format!("left out, as their past cannot be read: {}", unread.join(", "))),
-    ];
-    plan.notes.extend(notes.into_iter().filter(|(count, _)| *count > 0).map(|(_, note)| note));
-    Ok(())
-}
 
-/// Names the Secrets that have been deleted since, as far as the user may see them.
-async fn lost_secrets(session: &Session, namespace: &str, time: Timestamp, plan: &mut Plan) {
-    let (namespace, resource) = (namespace.to_owned(), "secrets".to_owned());
-    let filter = Filter { namespace, resource, since: Some(time), ..Filter::default() };
-    let (mut changes, mut last) = (Changes::new(session, filter), BTreeMap::new());
-    while let Ok(Some(change)) = changes.next().await {
-        last.entry(change.name).or_insert(change.operation);
-    }
-    last.retain(|_, operation| *operation == Operation::Deleted);
-    if !last.is_empty() {
-        let names: Vec<String> = last.into_keys().collect();
-        plan.notes.push(format!("Secrets that you must create again: {}", names.join(", ")));
+    /// The rights that it gives back, or the work that it starts again.
+    fn warning(&self) -> Option<String> {
+        let Self { target, current, earlier } = self;
+        if target.is("jobs.batch") && current.is_none() {
+            return Some(format!("{target} had not finished, and starts from the beginning"));
+        }
+        let regained = |field: &'static str| {
+            let is_new =
+                move |it: &&Value| current.as_ref().is_none_or(|now| !now.list(field).contains(it));
+            earlier.list(field).iter().filter(is_new)
+        };
+        let words = |rule: &Value, field| {
+            rule.list(field).iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+        };
+        let role = objects::referred(&earlier["roleRef"]);
+        let subjects =
+            regained("subjects").map(|it| format!("{role} to {}", objects::referred(it)));
+        let rules = regained("rules").map(|it| {
+            format!(
+                "{} on {}{}",
+                words(it, "verbs"),
+                words(it, "resources"),
+                words(it, "nonResourceURLs")
+            )
+        });
+        let rights: Vec<String> = subjects.chain(rules).collect();
+        (target.resource.group == RBAC && !rights.is_empty())
+            .then(|| format!("{target} gives rights back: {}", rights.join("; ")))
     }
 }

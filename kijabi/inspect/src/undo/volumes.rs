@@ -5,16 +5,19 @@
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
+use kijabi_client::volumes::{PROVISIONED_BY, STORAGE_PROVISIONER};
 use kijabi_model::look::Look as _;
+use kijabi_model::well_known::LOCAL_PATH;
 use serde_json::{Value, json};
 
 use super::earlier::replicas;
+use super::essence::is_unfinished;
 use super::plan::{Plan, Write};
 use crate::objects::{self, is_terminating, meta};
 use crate::past::{Changes, Filter};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::{Session, code_of};
-use crate::{limits, moment, outline};
+use crate::{limits, moment, outline, trash};
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
 
@@ -47,6 +50,7 @@ impl Rescue {
 /// What has become of the volume that a claim had.
 enum Fate {
     Kept(Value),
+    Trashed(Box<trash::Item>),
     /// Its object was deleted under the policy `Retain`, so its data may still be there.
     Deleted,
     /// The user may not read volumes.
@@ -106,11 +110,18 @@ impl Volumes<'_> {
                 }
                 self.rescue(volume, reserves.then_some(claim)).map(|()| reserves)
             }
+            Fate::Unknown
+                if self.plan.trash.is_on()
+                    && object["metadata"]["annotations"][STORAGE_PROVISIONER] == LOCAL_PATH =>
+            {
+                self.plan.notes.push(format!("the volume of {claim} goes to the trash"));
+                Ok(false)
+            }
             Fate::Unknown => bail!(
                 "the data of {claim} may be deleted with it, and you may not read its volume. Keep \
                  its pods until an administrator has run this undo, which sets {name} to Retain"
             ),
-            Fate::Deleted | Fate::Lost(_) => Ok(false),
+            Fate::Deleted | Fate::Trashed(_) | Fate::Lost(_) => Ok(false),
         }
     }
 
@@ -148,21 +159,61 @@ impl Volumes<'_> {
     ) -> anyhow::Result<()> {
         let name = earlier["spec"].text("volumeName").to_owned();
         let current = self.session.find(&claim.path()).await?;
-        if let Some(current) = current.as_ref().filter(|it| is_terminating(it)) {
-            self.save(&claim, current, true).await?;
-            let arguments = claim.arguments();
-            self.plan
-                .leave(format!("{claim} is still being deleted: see `kijabi undo {arguments}`"));
-            return Ok(());
-        }
-        let present = current.as_ref().map_or("", |it| it["spec"].text("volumeName"));
-        if present == name
-            && current.as_ref().is_some_and(|it| it["status"].text("phase") == "Bound")
+        if let Some(current) = &current
+            && (is_terminating(current) || self.is_garbage(current).await)
         {
+            self.plan.next = self.during_deletion(&claim, current).await?;
+            self.plan.hanging.push((claim, meta(current, "uid").to_owned()));
             return Ok(());
         }
-        let is_elsewhere = !present.is_empty() && present != name;
-        let note = match self.fate(&claim, &name).await? {
+        let is_back =
+            |it: &Value| it["spec"].text("volumeName") == name && it["status"]["phase"] == "Bound";
+        if !name.is_empty() && !current.as_ref().is_some_and(is_back) {
+            let note = self.lead_back(&claim, current.as_ref(), &mut earlier, time).await?;
+            self.plan.leave(format!("{claim} {note}"));
+        }
+        // An operator must initialize an empty volume itself.
+        let is_left = objects::controller(&earlier).is_some() || is_terminating(&earlier);
+        if current.as_ref().is_none_or(|it| is_unfinished(it, &earlier))
+            && (!is_left || earlier["spec"].has("volumeName"))
+        {
+            self.plan.writes.push(Write { target: claim, current, earlier });
+        }
+        Ok(())
+    }
+
+    /// Whether all its owners are gone, so that the garbage collector is about to delete it.
+    async fn is_garbage(&self, claim: &Value) -> bool {
+        let references = claim["metadata"].list("ownerReferences");
+        for reference in references {
+            let Some(owner) = self.catalog.owner(meta(claim, "namespace"), reference) else {
+                return false;
+            };
+            if !self.session.is_missing(&owner.path()).await {
+                return false;
+            }
+        }
+        !references.is_empty()
+    }
+
+    /// Plans how a claim gets the volume that it had, and returns the rest of a sentence about that.
+    async fn lead_back(
+        &mut self,
+        claim: &Target,
+        current: Option<&Value>,
+        earlier: &mut Value,
+        time: Timestamp,
+    ) -> anyhow::Result<String> {
+        let name = earlier["spec"].text("volumeName").to_owned();
+        let present = current.map_or("", |it| it["spec"].text("volumeName"));
+        let fate = if current.is_none() {
+            self.settled_fate(claim, &name).await?
+        } else {
+            self.fate(claim, &name).await?
+        };
+        let is_elsewhere = present != name
+            && (!present.is_empty() || current.is_some() && matches!(fate, Fate::Trashed(_)));
+        Ok(match fate {
             Fate::Lost(how) if is_elsewhere => format!("is on another volume now; {name} {how}"),
             _ if is_elsewhere => format!(
                 "is on another volume now. To give that up for {name}, stop its pods, delete the \
@@ -176,10 +227,14 @@ impl Volumes<'_> {
                 let doubt =
                     if is_due { ", unless its provisioner is already deleting it" } else { "" };
                 let holder = volume["spec"]["claimRef"].text("uid");
-                if current.as_ref().is_none_or(|it| meta(it, "uid") != holder) {
-                    self.rescue(volume, Some(&claim))?;
+                if current.is_none_or(|it| meta(it, "uid") != holder) {
+                    self.rescue(volume, Some(claim))?;
                 }
                 format!("gets its old volume {name} back{doubt}")
+            }
+            Fate::Trashed(item) => {
+                self.plan.revivals.push((self.catalog.named(VOLUMES)?.target("", &name), *item));
+                format!("gets its old volume {name} back from the trash")
             }
             Fate::Deleted => format!(
                 "waits for its retained volume, whose object was deleted: kijabi undo pv/{name}"
@@ -192,20 +247,39 @@ impl Volumes<'_> {
                 format!("cannot get its volume {name} back: replace the claim")
             }
             fate => {
-                outline::remove(&mut earlier, "/spec", &["volumeName"]);
+                outline::remove(earlier, "/spec", &["volumeName"]);
                 let how = if let Fate::Lost(how) = fate { how } else { "is being deleted" };
+                self.plan.emptied.push(claim.to_string());
                 format!("gets a new, empty volume: {name} {how}")
             }
-        };
-        if !name.is_empty() {
-            self.plan.leave(format!("{claim} {note}"));
+        })
+    }
+
+    /// The fate of a deleted claim's volume, which may still be on its way to the trash.
+    async fn settled_fate(&self, claim: &Target, name: &str) -> anyhow::Result<Fate> {
+        let (polls, pause) = limits::VOLUME_POLLS;
+        for _ in (0..polls).filter(|_| self.plan.trash.is_on()) {
+            match self.fate(claim, name).await? {
+                Fate::Kept(it)
+                    if it["spec"][POLICY] == "Delete"
+                        && it["metadata"]["annotations"][PROVISIONED_BY] == LOCAL_PATH => {}
+                Fate::Unknown if name.starts_with("pvc-") => {}
+                fate => return Ok(fate),
+            }
+            tokio::time::sleep(pause).await;
         }
-        // An operator must initialize an empty volume itself.
-        let is_left = objects::controller(&earlier).is_some() || is_terminating(&earlier);
-        if current.is_none() && (!is_left || earlier["spec"].has("volumeName")) {
-            self.plan.writes.push(Write { target: claim, current: None, earlier });
-        }
-        Ok(())
+        self.fate(claim, name).await
+    }
+
+    async fn trashed_or(
+        &self,
+        claim: &Target,
+        name: &str,
+        otherwise: Fate,
+    ) -> anyhow::Result<Fate> {
+        let selection = [("resource", VOLUMES), ("namespace", &claim.namespace), ("name", name)];
+        let item = trash::Contents::of(self.session, &selection).await?.items.pop();
+        Ok(item.map_or(otherwise, |item| Fate::Trashed(item.into())))
     }
 
     async fn fate(&self, claim: &Target, name: &str) -> anyhow::Result<Fate> {
@@ -214,7 +288,9 @@ impl Volumes<'_> {
         }
         let volume =
             match self.session.find(&self.catalog.named(VOLUMES)?.target("", name).path()).await {
-                Err(error) if code_of(&error) == Some(403) => return Ok(Fate::Unknown),
+                Err(error) if code_of(&error) == Some(403) => {
+                    return self.trashed_or(claim, name, Fate::Unknown).await;
+                }
                 found => found?,
             };
         let Some(volume) = volume else {
@@ -222,7 +298,18 @@ impl Volumes<'_> {
                 Filter { resource: VOLUMES.into(), name: name.into(), ..Filter::default() };
             let last = Changes::new(self.session, filter).next().await?.and_then(|it| it.before);
             let was_retained = last.is_some_and(|it| it["spec"][POLICY] == "Retain");
-            return Ok(if was_retained { Fate::Deleted } else { Fate::Lost("is gone") });
+            let gone = if self.plan.trash.is_on() {
+                "is gone, and not in the trash: it may have expired"
+            } else {
+                "is gone"
+            };
+            return self
+                .trashed_or(
+                    claim,
+                    name,
+                    if was_retained { Fate::Deleted } else { Fate::Lost(gone) },
+                )
+                .await;
         };
         let holder = &volume["spec"]["claimRef"];
         let is_own =

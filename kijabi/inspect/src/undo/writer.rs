@@ -1,9 +1,9 @@
 //! Carries out the steps of a plan.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use http::Method;
 use kijabi_model::look::Look as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::essence::{self, essence};
 use super::plan::Write;
@@ -11,7 +11,7 @@ use super::volumes::Rescue;
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Resource, Target};
 use crate::session::{Session, code_of, with_query};
-use crate::{limits, outline};
+use crate::{limits, outline, trash};
 
 const CHANGED: &str = "it has been changed since it was shown";
 
@@ -24,7 +24,7 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     async fn send(&self, method: Method, path: &str, object: &Value) -> anyhow::Result<()> {
         let dry_run = if self.dry_run { "All" } else { "" };
-        let path = with_query(path, &[("fieldManager", "kijabi-undo"), ("dryRun", dry_run)]);
+        let path = with_query(path, &[("fieldManager", essence::MANAGER), ("dryRun", dry_run)]);
         self.session.write(method, &path, Some(object)).await
     }
 
@@ -68,13 +68,47 @@ impl Writer<'_> {
         if write.current.is_none() && write.target.is(DEFINITIONS) {
             self.wait_until_served(&write.earlier).await?;
         }
-        // A write takes over the fields that it changes, so giving them back needs one of its own.
-        let managed =
-            self.modify(&write.target, |it| Ok(essence::with_managers(it, &write.earlier)));
-        Ok(match managed.await {
-            Ok(()) => done.to_owned(),
-            Err(error) => format!("{done}, but without its field managers: {error:#}"),
-        })
+        if !write.awaits_owners() {
+            self.give_back(write)
+                .await
+                .with_context(|| format!("{done}, but without its field managers"))?;
+        }
+        Ok(done.to_owned())
+    }
+
+    /// A write takes over the fields that it changes, so giving them back needs one of its own.
+    async fn give_back(&self, write: &Write) -> anyhow::Result<()> {
+        self.modify(&write.target, |it| Ok(essence::with_managers(it, &write.earlier))).await
+    }
+
+    pub(super) async fn release(&self, target: &Target, shown: &Value) -> anyhow::Result<String> {
+        let foreign = objects::foreign_finalizers(shown);
+        let change = |current: &Value| {
+            ensure!(meta(current, "uid") == meta(shown, "uid"), CHANGED);
+            let (mut object, all) =
+                (current.clone(), current["metadata"].list("finalizers").iter());
+            object["metadata"]["finalizers"] =
+                all.filter(|it| foreign.iter().all(|name| *it != name)).cloned().collect();
+            Ok(object)
+        };
+        match self.modify(target, change).await {
+            Err(error) if code_of(&error) == Some(404) => Ok("is gone".to_owned()),
+            outcome => outcome.map(|()| "released".to_owned()),
+        }
+    }
+
+    pub(super) async fn revive(&self, item: &trash::Item) -> anyhow::Result<String> {
+        self.session.write(Method::POST, &item.path(), None).await?;
+        Ok("taken from the trash".to_owned())
+    }
+
+    pub(super) async fn remove(&self, target: &Target, shown: &Value) -> anyhow::Result<String> {
+        if let Some(current) = self.session.find(&target.path()).await? {
+            ensure!(essence(&current) == essence(shown), CHANGED);
+            let options = json!({"preconditions": {"uid": meta(shown, "uid")}, "propagationPolicy": "Background"});
+            self.session.write(Method::DELETE, &target.path(), Some(&options)).await?;
+        }
+        Ok("deleted".to_owned())
     }
 
     async fn wait_until_served(&self, definition: &Value) -> anyhow::Result<()> {
@@ -127,7 +161,10 @@ impl Writer<'_> {
             }
             Ok(object)
         };
-        if owners.is_empty() { Ok(()) } else { self.modify(&write.target, change).await }
+        if !owners.is_empty() {
+            self.modify(&write.target, change).await?;
+        }
+        self.give_back(write).await
     }
 
     async fn create(&self, write: &Write) -> anyhow::Result<&'static str> {

@@ -1,45 +1,237 @@
-//! The last change by a user to an object, or to a ConfigMap that its pods need.
+//! Asks the past: until when an object was healthy by the same rules, and which changes by users to
+//! it or to what it depends on came then.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
-use serde_json::Value;
+use futures::future::join_all;
+use jiff::Timestamp;
+use kijabi_common::clock::{self, Instant};
 
-use super::{Reason, pod};
-use crate::past::{Change, Changes, Filter, Operation};
-use crate::resources::Target;
+use super::answer::Need;
+use super::{Answer, Reason, examine};
+use crate::past::{Change, Changes, Extent, Filter, Operation};
+use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::undo::essence::{essence, is_users_edit};
-use crate::{diff, limits, moment, objects};
+use crate::undo::essence::{begins_deletion, essence, is_users_edit};
+use crate::{diff, limits, moment, trash};
 
-/// The edits of ConfigMaps since the object's own last change, and that change.
-pub(super) async fn last(
-    session: &Session,
-    target: &Target,
-    object: &Value,
-) -> (Vec<Reason>, Option<Reason>) {
-    let own = newest(session, Filter::of(target)).await;
-    let since = own.as_ref().map(|change| change.time);
-    let needed = pod::needs(objects::pod_template(object)).into_iter();
-    let maps: BTreeSet<String> = needed.filter(|it| it.0 == "ConfigMap").map(|it| it.1).collect();
-    let mut others = Vec::new();
-    for name in maps.into_iter().take(limits::DETAILS) {
-        let subject = format!("ConfigMap {name}, which it needs, was changed");
-        let arguments = format!("configmap/{name} -n {}", target.namespace);
-        let filter = Filter { resource: "configmaps".into(), name, since, ..Filter::of(target) };
-        others.extend(newest(session, filter).await.and_then(|it| told(&it, &subject, &arguments)));
+/// How long after a change, in milliseconds, a fault may still be its effect.
+const AFTEREFFECT: i64 = 900_000;
+/// To how many milliseconds the end of health is narrowed down.
+const PRECISION: i64 = 500;
+/// Changes that are read of each dependency.
+const CHANGES_EACH: usize = 8;
+/// What does harm by coming into being.
+const RESTRICTIONS: [&str; 6] = [
+    "NetworkPolicy",
+    "ResourceQuota",
+    "LimitRange",
+    "PodDisruptionBudget",
+    "MutatingWebhookConfiguration",
+    "ValidatingWebhookConfiguration",
+];
+
+pub(super) struct Inquiry<'a> {
+    session: &'a Session,
+    catalog: &'a Catalog,
+    target: &'a Target,
+    deadline: Instant,
+}
+
+impl<'a> Inquiry<'a> {
+    pub(super) fn new(
+        session: &'a Session,
+        catalog: &'a Catalog,
+        target: &'a Target,
+        time: Duration,
+    ) -> Self {
+        Self { session, catalog, target, deadline: clock::now() + time }
     }
-    (others, own.and_then(|it| told(&it, "last changed", &target.arguments())))
-}
 
-async fn newest(session: &Session, filter: Filter) -> Option<Change> {
-    let mut changes = Changes::new(session, filter);
-    changes.budget = limits::CHANGES_READ_FOR_PAGE;
-    changes.find(|it| it.operation != Operation::Updated || is_users_edit(it)).await.ok()?
-}
+    /// Of the result, only the reasons, `healthy_until` and `last_change` count.
+    pub(super) async fn run(&self, now: &Answer) -> Answer {
+        let mut past = Answer::default();
+        let Ok(extent) = Extent::of(self.session).await else { return past };
+        let mut changes = self.changes(now.needs.iter()).await;
+        let search = tokio::time::timeout_at(self.deadline, self.last_health(&extent, &changes));
+        if let Ok(Some((until, then))) = search.await {
+            changes.extend(self.changes(then.needs.difference(&now.needs)).await);
+            let state = if then.is_healthy() { "was healthy" } else { "showed no fault" };
+            past.reasons.push(Reason::new(format!(
+                "{} {state} until {}",
+                self.target,
+                moment::show(until)
+            )));
+            past.healthy_until = Some(until);
+        }
+        if now.acquits_change {
+            return past;
+        }
+        changes.sort_by_key(|change| (change.time, change.revision()));
+        changes.dedup_by_key(|change| change.revision());
+        let (suspects, mut seen) = (self.suspects(&changes, past.healthy_until), BTreeSet::new());
+        for first in suspects.iter().filter(|it| seen.insert(it.object())).take(limits::DETAILS) {
+            let last = changes.iter().rfind(|it| it.object() == first.object()).unwrap_or(first);
+            let told = self.told(first, last).await;
+            if self.is_own(first) {
+                past.last_change = told;
+            } else {
+                past.reasons.extend(told);
+            }
+        }
+        past
+    }
 
-fn told(change: &Change, subject: &str, arguments: &str) -> Option<Reason> {
-    let fields = diff::fields(&essence(change.before.as_ref()?), &essence(change.after.as_ref()?));
-    let (by, at) = (change.by(), moment::show(change.time));
-    let text = format!("{subject}{by} at {at}; to go back: kijabi undo {arguments}");
-    Some(Reason::with(text, change.gap().into_iter().chain(fields)))
+    fn is_own(&self, change: &Change) -> bool {
+        self.target.is(&change.resource) && change.name == self.target.name
+    }
+
+    async fn changes(&self, needs: impl Iterator<Item = &Need>) -> Vec<Change> {
+        let of = |[resource, namespace, name]: Need| {
+            self.newest(Filter { namespace, resource, name, ..Filter::default() })
+        };
+        join_all(needs.take(limits::DEPENDENCIES).cloned().map(of)).await.concat()
+    }
+
+    async fn newest(&self, filter: Filter) -> Vec<Change> {
+        let is_brief = filter.without_objects;
+        let mut changes = Changes::new(self.session, filter.omitting("status,events,automatic"));
+        changes.budget = limits::CHANGES_PAGE;
+        let mut all = changes.rest().await.unwrap_or_default();
+        all.retain(|it| {
+            is_brief
+                || it.operation == Operation::Created
+                || begins_deletion(it)
+                || is_users_edit(it)
+        });
+        all.split_off(all.len().saturating_sub(CHANGES_EACH))
+    }
+
+    /// None if the object did not exist, or cannot be read.
+    async fn at(&self, time: Timestamp) -> Option<Answer> {
+        let then = Session { snapshot: Some(Arc::default()), ..self.session.at(Some(time)) };
+        let object = then.find(&self.target.path()).await.ok()??;
+        Some(examine(&then, self.catalog, self.target, &object).await)
+    }
+
+    /// Looks just before users' changes and ever further back, then bisects.
+    async fn last_health(
+        &self,
+        extent: &Extent,
+        changes: &[Change],
+    ) -> Option<(Timestamp, Answer)> {
+        let mut bad = self.session.at.unwrap_or(extent.now);
+        // The past may not show this fault, as that of a Secret.
+        self.at(bad).await.filter(Answer::is_unhealthy)?;
+        let namespace = self.target.namespace.clone();
+        let nearby =
+            self.newest(Filter { namespace, without_objects: true, ..Filter::default() }).await;
+        let steps =
+            (0..12).map(|step| moment::shifted(bad, -(1_000 << (2 * step))).max(extent.begins));
+        let edges = changes.iter().chain(&nearby).map(|it| moment::shifted(it.time, -1));
+        let mut times: BTreeSet<_> = steps.chain(edges).filter(|time| *time < bad).collect();
+        let mut good = loop {
+            let time = times.pop_last()?;
+            match self.at(time).await {
+                Some(answer) if answer.is_unhealthy() => bad = time,
+                answer => break (time, answer),
+            }
+        };
+        let mut time = moment::shifted(good.0, 1);
+        while bad.as_millisecond() - good.0.as_millisecond() > PRECISION {
+            match self.at(time).await {
+                Some(answer) if answer.is_unhealthy() => bad = time,
+                answer => good = (time, answer),
+            }
+            time = moment::shifted(good.0, (bad.as_millisecond() - good.0.as_millisecond()) / 2);
+        }
+        Some((good.0, good.1?))
+    }
+
+    /// The changes that may have ended the object's health, oldest first.
+    fn suspects<'c>(&self, changes: &'c [Change], until: Option<Timestamp>) -> Vec<&'c Change> {
+        let is_later = |it: &Change| until.is_some_and(|until| it.time > until);
+        let is_harm = |it: &Change| {
+            it.operation != Operation::Created
+                || is_later(it) && RESTRICTIONS.contains(&it.kind.as_str())
+        };
+        // Pods read their configuration when they start, which may be long after its change.
+        let is_workload =
+            |it: &Change| it.after.as_ref().is_some_and(|it| it["spec"].get("template").is_some());
+        let start = changes.iter().rfind(|it| !is_later(it) && is_workload(it));
+        let start = start.or_else(|| changes.iter().rfind(|it| !is_later(it) && self.is_own(it)));
+        let is_latent = |it: &Change| {
+            (until.is_none() || ["configmaps", "secrets"].contains(&it.resource.as_str()))
+                && start.is_none_or(|start| it.time >= start.time)
+                && !changes.iter().any(|next| next.object() == it.object() && next.time > it.time)
+        };
+        let mut found: Vec<_> =
+            changes.iter().filter(|it| is_harm(it) && (is_later(it) || is_latent(it))).collect();
+        // Unless a change broke it at once, the last action before may have taken a while to.
+        if let Some(until) = until
+            && !found.iter().any(|it| is_later(it) && it.time <= moment::shifted(until, PRECISION))
+            && let Some(last) = changes.iter().rfind(|it| is_harm(it) && !is_later(it))
+            && moment::shifted(last.time, AFTEREFFECT) > until
+        {
+            let is_part = |it: &Change| {
+                it.time == last.time || !it.action_id.is_empty() && it.action_id == last.action_id
+            };
+            found.extend(changes.iter().filter(|it| is_harm(it) && is_part(it)));
+            found.sort_by_key(|it| it.time);
+        }
+        found
+    }
+
+    /// One object's changes from `first` to `last`, unless they cancel out.
+    async fn told(&self, first: &Change, last: &Change) -> Option<Reason> {
+        let arguments = self
+            .catalog
+            .named(&first.resource)
+            .ok()?
+            .target(&first.namespace, &first.name)
+            .arguments();
+        let sides = first.before.as_ref().zip(last.after.as_ref().filter(|_| !last.is_deletion()));
+        let fields = sides.map(|(before, after)| diff::fields(&essence(before), &essence(after)));
+        let is_new = first.operation == Operation::Created;
+        if fields.as_ref().is_some_and(Vec::is_empty) || is_new && last.is_deletion() {
+            return None;
+        }
+        let is_only = first.revision() == last.revision();
+        let what = if first.is_deletion() {
+            "deleted"
+        } else if is_new {
+            "created"
+        } else {
+            "changed"
+        };
+        let subject = match self.is_own(first) {
+            true if is_only => format!("last {what}"),
+            true => format!("then {what}"),
+            false => format!("{}, on which it depends, was {what}", first.object()),
+        };
+        let mut command = if is_new {
+            Some(format!("kubectl delete {arguments}"))
+        } else if is_only {
+            Some(format!("kijabi undo {arguments}"))
+        } else {
+            Some(format!("kijabi undo {arguments} --to {:.3}", moment::shifted(first.time, -1)))
+        };
+        if first.resource == "secrets" {
+            let kept = trash::Contents::of(self.session, &[("namespace", &first.namespace)])
+                .await
+                .unwrap_or_default();
+            command =
+                kept.secret_before(&first.namespace, &first.name, first.revision()).and(command);
+        }
+        let again = (!is_only)
+            .then(|| format!("changed again{} at {}", last.by(), moment::show(last.time)));
+        let details = first.gap().into_iter().chain(again).chain(fields.into_iter().flatten());
+        let text = format!("{subject}{} at {}", first.by(), moment::show(first.time));
+        Some(match command {
+            Some(command) => Reason::with(text + "; to go back", details).advising(command),
+            None => Reason::with(text, details),
+        })
+    }
 }

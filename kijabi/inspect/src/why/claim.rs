@@ -5,7 +5,7 @@ use kijabi_model::pod_resources::amount;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Reason, terminating, warnings};
+use super::{Answer, Excuse, Reason, is_recent, reported, terminating, warnings, written};
 use crate::objects::{self, meta};
 use crate::session::{Session, api_path, core_path};
 
@@ -14,20 +14,63 @@ const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 pub(super) async fn explain(session: &Session, claim: &Value) -> Answer {
     let volume = claim["spec"].text("volumeName");
     if objects::is_terminating(claim) {
-        let mut answer = terminating(claim);
+        let mut answer = terminating(session, claim);
         let users = users(session, claim).await.filter(|users| !users.is_empty());
         let text = |users: Vec<String>| format!("it is used by {}", objects::some_of(&users));
         answer.reasons.extend(users.map(text).map(Reason::new));
         return answer;
     }
     match claim["status"].text("phase") {
-        "Bound" => Answer::fine(format!("is bound to volume {volume}")),
+        "Bound" => bound(session, claim).await,
         "Lost" => Answer::waiting("is lost", vec![Reason::new(format!("volume {volume} is gone"))]),
         _ => {
-            let mut reasons: Vec<_> = pending(session, claim).await.into_iter().collect();
-            reasons.extend(warnings(session, claim).await);
-            Answer::waiting("is not bound", reasons)
+            let (reason, excuse) = pending(session, claim).await.unzip();
+            let warnings = warnings(session, claim).await;
+            let excuse = excuse.flatten().filter(|_| warnings.is_empty());
+            Answer {
+                excuse,
+                ..Answer::waiting("is not bound", reason.into_iter().chain(warnings).collect())
+            }
         }
+    }
+}
+
+async fn bound(session: &Session, claim: &Value) -> Answer {
+    let summary = format!("is bound to volume {}", claim["spec"].text("volumeName"));
+    let sizes = [&claim["spec"]["resources"]["requests"], &claim["status"]["capacity"]];
+    let [wanted, has] = sizes.map(|it| amount(&it["storage"]).map(|it| it.units()));
+    if wanted <= has {
+        return Answer::fine(summary);
+    }
+    let mut reasons: Vec<_> = claim["status"].list("conditions").iter().map(reported).collect();
+    reasons.extend(warnings(session, claim).await);
+    if reasons.is_empty() {
+        reasons.push(Reason::new("no resizer of its storage driver has taken up the request"));
+    }
+    let [wanted, has] = sizes.map(|it| it.text("storage"));
+    let excuse = is_recent(session, written(claim, false)).then_some(Excuse::Passing);
+    Answer {
+        excuse,
+        ..Answer::waiting(format!("{summary}, but has not grown from {has} to {wanted}"), reasons)
+    }
+}
+
+pub(super) fn volume(volume: &Value) -> Answer {
+    let holder = &volume["spec"]["claimRef"];
+    let claim = format!("claim {}/{}", holder.text("namespace"), holder.text("name"));
+    match volume["status"].text("phase") {
+        "Bound" => Answer::fine(format!("is bound to {claim}")),
+        "Failed" => {
+            Answer::waiting("has failed", vec![Reason::new(objects::reason(&volume["status"]))])
+        }
+        "Released" => {
+            let policy = volume["spec"].text("persistentVolumeReclaimPolicy");
+            let text = format!(
+                "{claim} is gone, and no other gets it while spec.claimRef names that; its policy is {policy}"
+            );
+            Answer::waiting("is released", vec![Reason::new(text)]).intended()
+        }
+        _ => Answer::fine("is available"),
     }
 }
 
@@ -39,16 +82,17 @@ async fn users(session: &Session, claim: &Value) -> Option<Vec<String>> {
     Some(users.map(|pod| format!("pod/{}", meta(pod, "name"))).collect())
 }
 
-async fn pending(session: &Session, claim: &Value) -> Option<Reason> {
+async fn pending(session: &Session, claim: &Value) -> Option<(Reason, Option<Excuse>)> {
+    let passing = is_recent(session, written(claim, false)).then_some(Excuse::Passing);
     if let Some(name) = claim["spec"]["volumeName"].as_str().filter(|name| !name.is_empty()) {
         let volume = session.find(&core_path("", "persistentvolumes", name)).await.ok()?;
         let trouble = volume.map_or("does not exist".to_owned(), |volume| misfit(claim, &volume));
-        return Some(Reason::new(format!("it asks for volume {name}, which {trouble}")));
+        return Some((Reason::new(format!("it asks for volume {name}, which {trouble}")), passing));
     }
     let name = claim["spec"].text("storageClassName");
     if name.is_empty() {
         let text = "it has no StorageClass, so it needs a fitting volume that has none either";
-        return Some(Reason::with(text, volumes(session, claim).await));
+        return Some((Reason::with(text, volumes(session, claim).await), None));
     }
     let classes = session.list(&api_path("storage.k8s.io/v1", "", "storageclasses", ""), &[]).await;
     let classes = classes.ok()?;
@@ -56,13 +100,17 @@ async fn pending(session: &Session, claim: &Value) -> Option<Reason> {
         let names: Vec<&str> = classes.iter().map(|class| meta(class, "name")).collect();
         let others = (!names.is_empty()).then(|| format!("there are: {}", names.join(", ")));
         let details = others.into_iter().chain(volumes(session, claim).await);
-        return Some(Reason::with(format!("StorageClass {name} does not exist"), details));
+        return Some((
+            Reason::with(format!("StorageClass {name} does not exist"), details).root(""),
+            None,
+        ));
     };
     let has_node = claim["metadata"]["annotations"].has("volume.kubernetes.io/selected-node");
     let is_late = class.text("volumeBindingMode") == "WaitForFirstConsumer" && !has_node;
     let users = if is_late { users(session, claim).await } else { None };
     let late = format!("StorageClass {name} binds it when a pod that uses it gets a node");
-    Some(match (class.text("provisioner"), users) {
+    let excuse = if is_late { Some(Excuse::Intended) } else { passing };
+    let reason = match (class.text("provisioner"), users) {
         (_, Some(users)) if users.is_empty() => Reason::new(format!("{late}, and no pod uses it")),
         (NO_PROVISIONER, _) => {
             let text = format!("StorageClass {name} makes no volumes, so one must exist that fits");
@@ -73,14 +121,17 @@ async fn pending(session: &Session, claim: &Value) -> Option<Reason> {
         (provisioner, None) => {
             Reason::new(format!("it waits for provisioner {provisioner} of StorageClass {name}"))
         }
-    })
+    };
+    Some((reason, excuse))
 }
 
 /// What keeps each volume of the claim's class from being bound to it.
 async fn volumes(session: &Session, claim: &Value) -> Vec<String> {
     let all = session.list(&core_path("", "persistentvolumes", ""), &[]).await.unwrap_or_default();
     let class = claim["spec"].text("storageClassName");
-    let own = all.iter().filter(|volume| volume["spec"].text("storageClassName") == class);
+    let own = all.iter().filter(|it| {
+        it["spec"].text("storageClassName") == class || it["status"]["phase"] == "Available"
+    });
     own.map(|volume| format!("volume {} {}", meta(volume, "name"), misfit(claim, volume))).collect()
 }
 

@@ -1,134 +1,78 @@
-//! `kijabi why`: what an object is waiting for. It needs only the Kubernetes API; where there is a
-//! history, it adds the last change. Whatever the user may not read is left out of the answer.
+//! `kijabi why`: what is wrong with an object, a namespace or the cluster. It needs only the
+//! Kubernetes API; where there is a history, it adds since when, and whose change came then.
+//!
+//! One set of rules serves all three, and the console. With a snapshot in the session, they leave
+//! out what is costly. What the user may not read is "not examined", never healthy.
 
+mod answer;
+mod autoscaler;
 mod change;
 mod claim;
+mod cron;
+mod deletion;
+mod drain;
+mod ingress;
 mod nodes;
 mod pod;
 mod policy;
+mod pruned;
 mod service;
+mod survey;
+mod webhook;
 mod workload;
 
 use anyhow::bail;
+use jiff::Timestamp;
 use kijabi_model::look::Look as _;
-use serde::Serialize;
 use serde_json::Value;
 
-use crate::cli::Subject;
-use crate::objects::{self, condition};
+pub(crate) use self::answer::{Answer, Reason};
+use self::answer::{Excuse, Verdict};
+use self::deletion::terminating;
+pub(crate) use self::pod::workload_of;
+pub(crate) use self::survey::Survey;
+use crate::cli::Why;
+use crate::objects::{self, Health};
 use crate::past::{Changes, Filter};
-use crate::resources::{self, Target};
+use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
 use crate::undo::essence::begins_deletion;
 use crate::{limits, moment};
 
-#[derive(Serialize)]
-pub(crate) struct Reason {
-    pub(crate) text: String,
-    pub(crate) details: Vec<String>,
-}
-
-impl Reason {
-    fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), details: Vec::new() }
-    }
-
-    fn with(text: impl Into<String>, details: impl IntoIterator<Item = String>) -> Self {
-        Self { text: text.into(), details: details.into_iter().collect() }
-    }
-
-    /// As many details as a reader takes in.
-    pub(crate) fn first_details(&self) -> Vec<String> {
-        let more = self.details.len().saturating_sub(limits::DETAILS);
-        let more = (more > 0).then(|| format!("and {more} more"));
-        self.details.iter().take(limits::DETAILS).cloned().chain(more).collect()
-    }
-}
-
-/// Worst first. In JSON it is `healthy`: false, null or true.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(into = "Option<bool>")]
-pub(crate) enum Verdict {
-    Unhealthy,
-    /// Nothing wrong was found, but there is no rule or no right to tell that it works.
-    NotExamined,
-    Healthy,
-}
-
-impl From<Verdict> for Option<bool> {
-    fn from(verdict: Verdict) -> Self {
-        (verdict != Verdict::NotExamined).then_some(verdict == Verdict::Healthy)
-    }
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Answer {
-    #[serde(rename = "healthy")]
-    pub(crate) verdict: Verdict,
-    /// Continues the object's name to a sentence.
-    pub(crate) summary: String,
-    pub(crate) reasons: Vec<Reason>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) last_change: Option<Reason>,
-    /// Whether undoing the last change might help.
-    #[serde(skip)]
-    suspects_change: bool,
-}
-
-impl Answer {
-    fn fine(summary: impl Into<String>) -> Self {
-        Self {
-            verdict: Verdict::Healthy,
-            summary: summary.into(),
-            reasons: Vec::new(),
-            last_change: None,
-            suspects_change: true,
-        }
-    }
-
-    fn waiting(summary: impl Into<String>, reasons: Vec<Reason>) -> Self {
-        Self { verdict: Verdict::Unhealthy, reasons, ..Self::fine(summary) }
-    }
-
-    fn unknown(why: &str, reasons: Vec<Reason>) -> Self {
-        Self {
-            verdict: Verdict::NotExamined,
-            reasons,
-            ..Self::fine(format!("was not examined: {why}"))
-        }
-    }
-
-    /// Names something on which the object's health depends, and which is not known.
-    fn not_examined(&mut self, what: &str) {
-        self.verdict = self.verdict.min(Verdict::NotExamined);
-        self.reasons.push(Reason::new(format!("not examined: {what}")));
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.verdict == Verdict::Healthy
-    }
-}
-
-pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
-    let (session, _, target) = resources::open(&args).await?;
-    let object = session.find(&target.path()).await?;
-    let answer = of(&session, &target, object.as_ref()).await?;
+pub(crate) async fn run(args: Why) -> anyhow::Result<()> {
+    let session = Session::open(&args.connection).await?;
+    let catalog = Catalog::discover(&session).await?;
+    let (label, namespace, answer, causes) = if args.words.is_empty() {
+        let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
+        let label = if args.all_namespaces {
+            "the cluster".into()
+        } else {
+            format!("namespace/{namespace}")
+        };
+        let survey = Survey::of(&session, &catalog, namespace).await?;
+        (label, namespace.to_owned(), survey.answer(), Some(survey.findings))
+    } else {
+        let target = catalog.object(&session.namespace, &args.words)?;
+        let object = session.find(&target.path()).await?;
+        let answer = of(&session, &catalog, &target, object.as_ref()).await?;
+        (target.to_string(), target.namespace, answer, None)
+    };
     if args.display.is_json() {
         let mut all = serde_json::to_value(&answer)?;
-        all["object"] = target.to_string().into();
-        all["namespace"] = target.namespace.into();
+        (all["object"], all["namespace"]) = (label.into(), namespace.into());
+        if let Some(causes) = causes {
+            all["causes"] = serde_json::to_value(causes)?;
+        }
         return terminal::print_json(&all);
     }
     let mut screen = Screen::new(&args.display);
-    screen.put(Tone::Bold, format!("{target} "));
-    let tone = match answer.verdict {
-        Verdict::Unhealthy => Tone::Red,
-        Verdict::NotExamined => Tone::Yellow,
-        Verdict::Healthy => Tone::Green,
+    let tone = match answer.health() {
+        Health::Bad => Tone::Red,
+        Health::Waiting | Health::Done => Tone::Yellow,
+        Health::Good => Tone::Green,
     };
-    screen.line(tone, &answer.summary);
+    screen.put(Tone::Bold, label + " ").line(tone, &answer.summary);
     for reason in answer.reasons.iter().chain(&answer.last_change) {
         screen.line(Tone::Plain, format!("- {}", reason.text));
         for detail in reason.first_details() {
@@ -141,34 +85,84 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
 /// The answer for `target`, which is `object` or does not exist.
 pub(crate) async fn of(
     session: &Session,
+    catalog: &Catalog,
     target: &Target,
     object: Option<&Value>,
 ) -> anyhow::Result<Answer> {
     let Some(object) = object else { return deleted(session, target).await };
-    let mut answer = match target.resource.id().as_str() {
-        "pods" => pod::explain(session, object).await,
-        "persistentvolumeclaims" => claim::explain(session, object).await,
-        _ if objects::is_terminating(object) => terminating(object),
-        "services" => service::explain(session, target, object).await,
-        "deployments.apps" | "replicasets.apps" | "statefulsets.apps" | "daemonsets.apps"
-        | "jobs.batch" => workload::explain(session, target, object).await,
-        "nodes" if condition(&object["status"], "Ready", "True").is_some() => ready_node(object),
-        _ => any(session, object).await,
-    };
-    if objects::is_terminating(object) {
-        if !target.is("pods") && !target.is("secrets") {
-            let text = "if this is a mistake, save the volumes that may go with it before you delete \
-                pods or remove finalizers";
-            let how =
-                format!("set them to Retain; with a history: kijabi undo {}", target.arguments());
-            answer.reasons.push(Reason::with(text, [how]));
-        }
-    } else if answer.verdict == Verdict::Unhealthy && answer.suspects_change {
-        let (others, own) = change::last(session, target, object).await;
-        answer.reasons.extend(others);
-        answer.last_change = own;
+    if target.is("namespaces") && !objects::is_terminating(object) {
+        return Ok(Survey::of(session, catalog, &target.name).await?.answer());
+    }
+    let mut answer = examine(session, catalog, target, object).await;
+    if answer.is_unhealthy() && !objects::is_terminating(object) {
+        let inquiry = change::Inquiry::new(session, catalog, target, limits::RETROSPECT_TIME.0);
+        let past = inquiry.run(&answer).await;
+        answer.reasons.extend(past.reasons);
+        (answer.healthy_until, answer.last_change) = (past.healthy_until, past.last_change);
     }
     Ok(answer)
+}
+
+/// The verdict at the session's moment.
+async fn examine(session: &Session, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
+    let id = target.resource.id();
+    let rule: futures::future::LocalBoxFuture<'_, Answer> = match id.as_str() {
+        "pods" => Box::pin(pod::explain(session, object)),
+        _ if objects::is_terminating(object) => {
+            Box::pin(deletion::explain(session, catalog, target, object))
+        }
+        CLAIMS => Box::pin(claim::explain(session, object)),
+        VOLUMES => Box::pin(async { claim::volume(object) }),
+        "services" => Box::pin(service::explain(session, catalog, target, object)),
+        "deployments.apps" | "replicasets.apps" | "statefulsets.apps" | "daemonsets.apps"
+        | "jobs.batch" => Box::pin(workload::explain(session, target, object)),
+        "cronjobs.batch" => Box::pin(cron::explain(session, catalog, target, object)),
+        "ingresses.networking.k8s.io" => {
+            Box::pin(ingress::explain(session, catalog, target, object))
+        }
+        "horizontalpodautoscalers.autoscaling" => {
+            Box::pin(autoscaler::explain(session, catalog, target, object))
+        }
+        "poddisruptionbudgets.policy" => Box::pin(drain::budget(session, object)),
+        "nodes" => Box::pin(drain::node(session, object)),
+        webhook::API_SERVICES => Box::pin(webhook::api_service(session, catalog, object)),
+        DEFINITIONS => Box::pin(webhook::definition(session, catalog, object)),
+        id if webhook::CONFIGURATIONS.contains(&id) => {
+            Box::pin(webhook::explain(session, catalog, target, object))
+        }
+        _ => Box::pin(any(session, object)),
+    };
+    let mut answer = rule.await.blaming(&target.namespace, &target.to_string());
+    answer.need(&id, &target.namespace, &target.name);
+    answer
+}
+
+/// Whether too little time has passed since then to speak of a fault.
+fn is_recent(session: &Session, time: Option<Timestamp>) -> bool {
+    time.is_some_and(|time| session.now().duration_since(time).as_secs() < limits::SETTLING_SECONDS)
+}
+
+/// When an object was created or last written; writes of its status count if `with_status`.
+fn written(object: &Value, with_status: bool) -> Option<Timestamp> {
+    let managers = object["metadata"].list("managedFields").iter();
+    let times =
+        managers.filter(|it| with_status || it["subresource"] != "status").map(|it| &it["time"]);
+    times.chain([&object["metadata"]["creationTimestamp"]]).filter_map(objects::time).max()
+}
+
+/// All objects of a resource in a namespace, each with its name.
+async fn all_of(
+    session: &Session,
+    catalog: &Catalog,
+    resource: &str,
+    namespace: &str,
+) -> anyhow::Result<Vec<(Target, Value)>> {
+    let resource = catalog.named(resource)?;
+    let all = session.list(&resource.target(namespace, "").path(), &[]).await?;
+    Ok(all
+        .into_iter()
+        .map(|it| (resource.target(namespace, objects::meta(&it, "name")), it))
+        .collect())
 }
 
 async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Answer> {
@@ -181,20 +175,12 @@ async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Answer> {
     let hint = match change.before.as_ref().map(objects::controller) {
         Some(Some(owner)) => format!("it belonged to {}", objects::referred(owner)),
         Some(None) => format!("to bring it back: kijabi undo {}", target.arguments()),
+        None if target.is("secrets") => {
+            format!("while it is in the trash: kijabi undo {}", target.arguments())
+        }
         None => "the history does not have its content".to_owned(),
     };
     Ok(Answer::waiting(summary, vec![Reason::new(hint)]))
-}
-
-fn terminating(object: &Value) -> Answer {
-    let finalizers = object["metadata"].list("finalizers").iter().filter_map(Value::as_str);
-    let mut reasons: Vec<_> =
-        finalizers.map(|name| Reason::new(format!("finalizer {name} is still set"))).collect();
-    let conditions = object["status"].list("conditions").iter();
-    let remaining = conditions
-        .filter(|it| it.text("type").starts_with("Namespace") && it.text("status") == "True");
-    reasons.extend(remaining.map(|it| Reason::new(it.text("message"))));
-    Answer::waiting("is being deleted", reasons)
 }
 
 /// The newest warning of each reason, oldest first.
@@ -206,20 +192,6 @@ async fn warnings(session: &Session, object: &Value) -> Vec<Reason> {
     events.iter().rev().map(|event| Reason::new(objects::reason(event))).collect()
 }
 
-fn ready_node(node: &Value) -> Answer {
-    let kinds = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
-    let troubles = kinds.iter().filter_map(|kind| condition(&node["status"], kind, "True"));
-    let mut reasons: Vec<_> = troubles.map(reported).collect();
-    if node["spec"].flag("unschedulable") {
-        reasons.push(Reason::new("it is cordoned"));
-    }
-    if reasons.is_empty() {
-        Answer::fine("is ready")
-    } else {
-        Answer::waiting("is ready, but keeps new pods away", reasons)
-    }
-}
-
 fn reported(condition: &Value) -> Reason {
     let (kind, status) = (condition.text("type"), condition.text("status"));
     Reason::new(
@@ -229,7 +201,7 @@ fn reported(condition: &Value) -> Reason {
 
 /// A kind without rules of its own is never called healthy. Warnings may be old, so they decide nothing.
 async fn any(session: &Session, object: &Value) -> Answer {
-    let kinds = ["Ready", "Available", "Established", "AbleToScale", "ScalingActive"];
+    let kinds = ["Ready", "Available", "Established", "Accepted", "Programmed"];
     let conditions = object["status"].list("conditions");
     let is_unmet = |it: &&Value| kinds.contains(&it.text("type")) && it.text("status") != "True";
     let unmet: Vec<_> = conditions.iter().filter(is_unmet).map(reported).collect();
@@ -240,5 +212,6 @@ async fn any(session: &Session, object: &Value) -> Answer {
         Answer::waiting("is not ready", unmet)
     };
     answer.reasons.extend(warnings(session, object).await);
+    answer.excuse = is_recent(session, written(object, false)).then_some(Excuse::Passing);
     answer
 }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Answer, Reason, claim, nodes, terminating, warnings};
+use super::{
+    Answer, Excuse, Reason, claim, deletion, drain, is_recent, nodes, policy, terminating, warnings,
+};
 use crate::limits;
 use crate::objects::{self, Health, condition, ending, meta};
 use crate::session::{Session, core_path};
@@ -17,32 +19,114 @@ const CRASH_MARKS: [&str; 5] =
     ["panic:", "fatal error:", "Exception in thread", "Caused by:", "Error:"];
 const LOG_LINE_CHARS: usize = 200;
 
+/// Kind and name of what keeps a pod running; a Deployment rather than its ReplicaSet.
+pub(crate) fn workload_of(pod: &Value) -> Option<(&str, &str)> {
+    let owner = objects::controller(pod)?;
+    let hash = pod["metadata"]["labels"]["pod-template-hash"].as_str();
+    let deployment = hash.and_then(|hash| owner.text("name").strip_suffix(hash)?.strip_suffix('-'));
+    Some(deployment.map_or((owner.text("kind"), owner.text("name")), |name| ("Deployment", name)))
+}
+
+fn loops(session: &Session, container: &Value) -> bool {
+    objects::loops_until(container).is_some_and(|end| session.now() < end)
+}
+
+/// Its state, where a pod that is ready between two restarts is not well.
+pub(super) fn state<'a>(session: &Session, pod: &'a Value) -> (&'a str, Health) {
+    let is_looping = objects::container_statuses(&pod["status"]).any(|it| loops(session, it));
+    match objects::state_of(pod) {
+        ("Running" | "NotReady", _) if is_looping => ("Restarting", Health::Bad),
+        state => state,
+    }
+}
+
+/// Notes the Secrets, ConfigMaps and claims of a pod or a template as dependencies.
+pub(super) fn depend(answer: &mut Answer, namespace: &str, pod: &Value) {
+    for (kind, name, _) in needs(pod) {
+        answer.need(&format!("{}s", kind.to_lowercase()), namespace, &name);
+    }
+    for name in objects::claims_of(pod) {
+        answer.need("persistentvolumeclaims", namespace, &name);
+    }
+}
+
 pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
-    let (status, node) = (&pod["status"], pod["spec"].text("nodeName"));
-    let (state, health) = objects::state_of(pod);
-    if objects::is_terminating(pod) {
-        let mut answer = terminating(pod);
-        answer.reasons.extend(node_trouble(session, node).await);
-        if objects::container_statuses(status).any(|it| it["state"].has("running")) {
-            let deadline = meta(pod, "deletionTimestamp");
+    let (namespace, name) = (meta(pod, "namespace"), meta(pod, "name"));
+    let mut whole = None;
+    // A snapshot has only what it takes to tell that a pod is well.
+    if state(session, pod).1 < Health::Good && !pod["spec"].has("restartPolicy") {
+        whole = session.get(&core_path(namespace, "pods", name)).await.ok();
+    }
+    let pod = whole.as_ref().unwrap_or(pod);
+    let (node, health) = (pod["spec"].text("nodeName"), state(session, pod).1);
+    let mut answer = match health {
+        _ if objects::is_terminating(pod) => stopping(session, pod).await,
+        Health::Done => return Answer::fine("has completed"),
+        Health::Good => {
+            let mut answer = Answer::fine(format!("is running and ready on node {node}"));
+            answer.reasons.extend(objects::container_statuses(&pod["status"]).filter_map(restarts));
             answer
-                .reasons
-                .push(Reason::new(format!("its containers have until {deadline} to stop")));
         }
-        return answer;
+        _ if node.is_empty() && pod["status"]["phase"] != "Failed" => {
+            Answer::waiting("has no node", unscheduled(session, pod).await)
+        }
+        _ => unready(session, pod).await,
+    };
+    if let Some(trouble) = node_trouble(session, node).await {
+        answer.reasons.insert(0, trouble);
+        (answer.verdict, answer.acquits_change) = (super::Verdict::Unhealthy, true);
     }
-    if health == Health::Done {
-        return Answer::fine("has completed");
+    if health == Health::Waiting
+        && is_recent(session, objects::time(&pod["metadata"]["creationTimestamp"]))
+    {
+        answer.excuse = Some(Excuse::Passing);
     }
-    if health == Health::Good {
-        let mut answer = Answer::fine(format!("is running and ready on node {node}"));
-        answer.reasons.extend(objects::container_statuses(status).filter_map(restarts));
-        return answer;
+    if pod["status"].has("podIP") && !objects::is_terminating(pod) {
+        policy::egress(session, pod, &mut answer).await;
     }
-    if node.is_empty() && status.text("phase") != "Failed" {
-        return Answer::waiting("has no node", unscheduled(session, pod).await);
+    depend(&mut answer, namespace, pod);
+    // The pods of one workload fail for one cause, in whichever phase of their back-off they are.
+    let (kind, owner) = workload_of(pod).unwrap_or(("Pod", name));
+    let label = format!("{}/{owner}", kind.to_lowercase());
+    if answer.health() == Health::Bad
+        && answer.causes().next().is_none()
+        && let Some(first) = answer.reasons.first()
+    {
+        let details =
+            first.details.iter().cloned().chain(answer.reasons[1..].iter().flat_map(Reason::lines));
+        let (key, text) =
+            (format!("{label} {}", node.is_empty()), format!("{label}: {}", first.text));
+        answer.reasons[0].causes = Reason::with("", details).root_as(namespace, key, text).causes;
     }
-    let mut reasons: Vec<Reason> = node_trouble(session, node).await.into_iter().collect();
+    answer
+}
+
+async fn stopping(session: &Session, pod: &Value) -> Answer {
+    let mut answer = terminating(session, pod);
+    if objects::container_statuses(&pod["status"]).any(|it| it["state"].has("running")) {
+        let (deadline, grace) =
+            (meta(pod, "deletionTimestamp"), pod["metadata"].int("deletionGracePeriodSeconds"));
+        let hooked = objects::containers(pod).filter(|it| it["lifecycle"].has("preStop"));
+        let hooks =
+            hooked.map(|it| format!("container {} first runs a preStop hook", it.text("name")));
+        answer.reasons.push(Reason::with(
+            format!("its containers have until {deadline} to stop (a grace period of {grace}s)"),
+            hooks,
+        ));
+    }
+    answer.reasons.extend(deletion::release("it", "pod", pod));
+    let warnings = warnings(session, pod).await.into_iter();
+    answer
+        .reasons
+        .extend(warnings.filter(|it| {
+            it.text.starts_with("FailedKill") || it.text.starts_with("FailedPreStop")
+        }));
+    answer
+}
+
+async fn unready(session: &Session, pod: &Value) -> Answer {
+    let (status, node) = (&pod["status"], pod["spec"].text("nodeName"));
+    let mut reasons = Vec::new();
     if status.has("reason") {
         reasons.push(Reason::new(objects::reason(status)));
     }
@@ -61,6 +145,7 @@ pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
     reasons.extend(left_running(pod));
     if reasons.is_empty() {
         reasons = warnings(session, pod).await;
+        reasons.retain(|it| !it.text.starts_with("FailedScheduling"));
     }
     if reasons.is_empty() {
         let last = events.last().map(|event| format!("last event: {}", objects::reason(event)));
@@ -70,33 +155,36 @@ pub(super) async fn explain(session: &Session, pod: &Value) -> Answer {
         };
         reasons.push(Reason::with(text, last));
     }
-    let verdict = if status.text("phase") == "Failed" { "has failed" } else { "is not ready" };
-    Answer::waiting(format!("{verdict}: {state}"), reasons)
+    let summary = match state(session, pod).0 {
+        "Restarting" => "keeps restarting".to_owned(),
+        state if status["phase"] == "Failed" => format!("has failed: {state}"),
+        state => format!("is not ready: {state}"),
+    };
+    Answer::waiting(summary, reasons)
 }
 
-/// The reasons of the pods that are not ready: those of one pod for each state, worst first.
-pub(super) async fn of_many(session: &Session, pods: &[Value]) -> Vec<Reason> {
+/// Adds the reasons of the pods that are not well: those of one pod for each state, worst first.
+pub(super) async fn of_many(session: &Session, pods: &[Value], answer: &mut Answer) {
     let mut groups: BTreeMap<(Health, &str), Vec<&Value>> = BTreeMap::new();
+    let mut owners = BTreeSet::new();
     for pod in pods {
-        if let (state, health @ (Health::Bad | Health::Waiting)) = objects::state_of(pod) {
+        owners.extend(workload_of(pod).map(|it| (it, meta(pod, "namespace"))));
+        if let (state, health @ (Health::Bad | Health::Waiting)) = state(session, pod) {
             groups.entry((health, state)).or_default().push(pod);
         }
     }
-    let mut reasons = Vec::new();
-    for group in groups.values().take(limits::PODS_EXPLAINED) {
-        let answer = explain(session, group[0]).await;
+    for ((kind, name), namespace) in owners.into_iter().filter(|it| it.0.0 != "Job") {
+        answer.need(&format!("{}s.apps", kind.to_lowercase()), namespace, name);
+    }
+    for group in groups.values_mut().take(limits::PODS_EXPLAINED) {
+        group.sort_by_key(|pod| meta(pod, "creationTimestamp"));
         let others = match group.len() - 1 {
             0 => String::new(),
             more => format!(" (and {more} more)"),
         };
-        let details = answer.reasons.into_iter().flat_map(|reason| {
-            let below = reason.details.into_iter().map(|detail| format!("  {detail}"));
-            [reason.text].into_iter().chain(below)
-        });
-        let text = format!("pod/{}{others} {}", meta(group[0], "name"), answer.summary);
-        reasons.push(Reason::with(text, details));
+        let label = format!("pod/{}{others}", meta(group[0], "name"));
+        answer.mention(&label, Box::pin(explain(session, group[0])).await);
     }
-    reasons
 }
 
 async fn unscheduled(session: &Session, pod: &Value) -> Vec<Reason> {
@@ -109,9 +197,13 @@ async fn unscheduled(session: &Session, pod: &Value) -> Vec<Reason> {
         let name = pod["spec"].text("schedulerName");
         return vec![Reason::new(format!("scheduler {name} has not looked at it: does it run?"))];
     };
-    let refusals = nodes::refusals(session, pod)
-        .await
-        .unwrap_or_else(|error| vec![format!("each node's refusal is not known: {error}")]);
+    let refusals = if session.snapshot.is_some() {
+        Ok(Vec::new())
+    } else {
+        nodes::refusals(session, pod).await
+    };
+    let refusals =
+        refusals.unwrap_or_else(|error| vec![format!("each node's refusal is not known: {error}")]);
     let message = refused.text("message");
     let message = message.split_once(" preemption:").map_or(message, |(filters, _)| filters);
     let message = message.trim_end_matches(" no new claims to deallocate,");
@@ -128,11 +220,9 @@ async fn node_trouble(session: &Session, name: &str) -> Option<Reason> {
         return None;
     }
     let Some(node) = session.find(&core_path("", "nodes", name)).await.ok()? else {
-        return Some(Reason::new(format!("its node {name} does not exist")));
+        return Some(Reason::new(format!("node {name} does not exist")).root(""));
     };
-    let ready = |is: &str| condition(&node["status"], "Ready", is);
-    let trouble = ready("False").or_else(|| ready("Unknown"))?;
-    Some(Reason::new(format!("its node {name} is not ready: {}", objects::reason(trouble))))
+    drain::lost(&node).map(|it| Reason { text: format!("its {}", it.text), ..it })
 }
 
 /// The Secrets and ConfigMaps that a pod cannot start without, and what for.
@@ -181,28 +271,41 @@ async fn missing(session: &Session, pod: &Value) -> Vec<Reason> {
         let path = core_path(meta(pod, "namespace"), &format!("{}s", kind.to_lowercase()), &name);
         if session.is_missing(&path).await {
             let users = objects::some_of(&users);
-            reasons.push(Reason::new(format!("{kind} {name} does not exist; needed for {users}")));
+            let cause = format!("{kind} {name} does not exist");
+            let reason = Reason::new(format!("{cause}; needed for {users}"));
+            reasons.push(reason.root_as(meta(pod, "namespace"), cause.clone(), cause));
         }
     }
     reasons
 }
 
 async fn claims(session: &Session, pod: &Value) -> Vec<Reason> {
-    let mut reasons = Vec::new();
+    let (mut all, namespace) = (Answer::default(), meta(pod, "namespace"));
     for name in objects::claims_of(pod) {
-        let path = core_path(meta(pod, "namespace"), "persistentvolumeclaims", &name);
-        match session.find(&path).await {
-            Ok(None) => reasons.push(Reason::new(format!("claim {name} does not exist"))),
+        match session.find(&core_path(namespace, "persistentvolumeclaims", &name)).await {
+            Ok(None) => {
+                all.fault(Reason::new(format!("claim {name} does not exist")).root(namespace));
+            }
             Ok(Some(found)) => {
-                let answer = claim::explain(session, &found).await;
-                let details = answer.reasons.iter().map(|reason| reason.text.clone());
-                let text = format!("claim {name} {}", answer.summary);
-                reasons.extend((!answer.is_healthy()).then(|| Reason::with(text, details)));
+                let part = claim::explain(session, &found).await;
+                all.mention(
+                    &format!("claim {name}"),
+                    part.blaming(namespace, &format!("persistentvolumeclaim/{name}")),
+                );
             }
             Err(_) => {}
         }
     }
-    reasons
+    all.reasons
+}
+
+/// The lines of a container's log that may say what is wrong. The past has none.
+async fn log_lines(session: &Session, pod: &Value, name: &str, previous: bool) -> Vec<String> {
+    let reading = session.log(pod, name, previous, (LOG_LINES_SEARCHED, limits::LOG_TAIL.1));
+    let patience = if session.snapshot.is_some() { limits::LOG_TIME.1 } else { limits::LOG_TIME.0 };
+    let log =
+        tokio::time::timeout(patience, reading).await.ok().and_then(Result::ok).unwrap_or_default();
+    telling_lines(&log).into_iter().map(|line| format!("log: {line:.LOG_LINE_CHARS$}")).collect()
 }
 
 /// The containers that keep a pod from completing after others have.
@@ -257,6 +360,7 @@ async fn of_container(
     let waiting = state["waiting"].text("reason");
     let ended = match waiting {
         "CrashLoopBackOff" => Some(&status["lastState"]["terminated"]),
+        _ if loops(session, status) => Some(&status["lastState"]["terminated"]),
         _ => state.get("terminated"),
     };
     if let Some(ended) = ended {
@@ -270,10 +374,11 @@ async fn of_container(
             details.push(format!("its memory limit is {limit}"));
         }
         details.extend(event("Killing", "will be restarted").and(event("Unhealthy", "")));
-        let log = session.log(pod, name, false, LOG_LINES_SEARCHED).await.unwrap_or_default();
-        details.extend(
-            telling_lines(&log).into_iter().map(|line| format!("log: {line:.LOG_LINE_CHARS$}")),
-        );
+        details.extend(event("FailedPostStartHook", ""));
+        if ended.int("exitCode") == 0 && details.is_empty() {
+            details.push("its command ends, and restartPolicy Always starts it again".to_owned());
+        }
+        details.extend(log_lines(session, pod, name, state.has("running")).await);
         let count = status.int("restartCount");
         let text = format!("container {name} {} (restart count {count})", ending(ended));
         return Some(Reason::with(text, details));
@@ -287,7 +392,10 @@ async fn of_container(
         }
         "ContainerCreating" | "PodInitializing" => None,
         "" if status.flag("ready") => None,
-        "" if is_init => Some(Reason::new(format!("init container {name} has not finished"))),
+        "" if is_init => Some(Reason::with(
+            format!("init container {name} has not finished"),
+            log_lines(session, pod, name, false).await,
+        )),
         "" => {
             let probe = if status.flag("started") { "readiness" } else { "startup" };
             let text = format!("container {name} runs, but its {probe} probe has not succeeded");

@@ -1,12 +1,42 @@
-//! Whether NetworkPolicies let traffic reach a Service's pods.
+//! Whether NetworkPolicies let traffic reach a Service's pods, and let pods reach the DNS.
 
 use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Reason, Verdict};
+use super::{Answer, Excuse, Reason};
 use crate::objects::{self, meta};
-use crate::session::{Session, api_path};
+use crate::session::{Session, api_path, core_path};
+
+const POLICIES: &str = "networkpolicies.networking.k8s.io";
+
+async fn list(session: &Session, namespace: &str) -> anyhow::Result<Vec<Value>> {
+    session.list(&api_path("networking.k8s.io/v1", namespace, "networkpolicies", ""), &[]).await
+}
+
+/// The policies that isolate a pod in a direction.
+fn isolating<'a>(policies: &'a [Value], pod: &Value, direction: &str) -> Vec<&'a Value> {
+    let isolates = |policy: &&Value| {
+        policy["spec"].list("policyTypes").iter().any(|it| it == direction)
+            && LabelSelector::from_object(policy["spec"].get("podSelector"))
+                .is_ok_and(|it| it.matches_object(pod))
+    };
+    policies.iter().filter(|_| !pod["spec"].flag("hostNetwork")).filter(isolates).collect()
+}
+
+fn names(policies: &[&Value]) -> String {
+    objects::some_of(&policies.iter().map(|it| meta(it, "name")).collect::<Vec<_>>())
+}
+
+/// Whether a rule is for a port of `pod`.
+fn opens(rule: &Value, pod: &Value, protocol: &str, number: i64) -> bool {
+    let covers = |open: &Value| {
+        let is_in = |first: i64| (first..=open.int("endPort").max(first)).contains(&number);
+        open["protocol"] == protocol
+            && (!open.has("port") || number_of(pod, &open["port"]).is_some_and(is_in))
+    };
+    rule.list("ports").is_empty() || rule.list("ports").iter().any(covers)
+}
 
 pub(super) async fn examine(
     session: &Session,
@@ -14,58 +44,135 @@ pub(super) async fn examine(
     pods: &[Value],
     answer: &mut Answer,
 ) {
-    let path = api_path("networking.k8s.io/v1", meta(service, "namespace"), "networkpolicies", "");
-    let policies = match session.list(&path, &[]).await {
+    let namespace = meta(service, "namespace");
+    let policies = match list(session, namespace).await {
         Ok(policies) => policies,
         Err(error) => return answer.not_examined(&format!("network policies: {error}")),
     };
-    for port in service["spec"].list("ports") {
-        let worst = pods.iter().filter_map(|pod| access(&policies, pod, port)).min();
-        match worst {
-            Some((Verdict::Unhealthy, number, names)) => {
-                answer.verdict = Verdict::Unhealthy;
+    let mut groups: Vec<_> =
+        pods.iter().map(|pod| (isolating(&policies, pod, "Ingress"), pod)).collect();
+    groups.dedup_by_key(|it| names(&it.0));
+    let (mut closed, mut is_open) = (Vec::new(), false);
+    for (policies, pod) in groups.iter().filter(|it| !it.0.is_empty()) {
+        for it in policies {
+            answer.need(POLICIES, namespace, meta(it, "name"));
+        }
+        let (names, rules) =
+            (names(policies), policies.iter().flat_map(|it| it["spec"].list("ingress")));
+        for port in service["spec"].list("ports") {
+            let Some(number) = number_of(pod, &port["targetPort"]) else { continue };
+            let opening: Vec<_> =
+                rules.clone().filter(|it| opens(it, pod, port.text("protocol"), number)).collect();
+            let peers: Vec<_> = opening.iter().flat_map(|it| it.list("from")).collect();
+            if opening.is_empty() {
+                let others = rules.clone().flat_map(|it| it.list("ports"));
+                let others = others
+                    .map(|it| format!("it opens {} port {}", it.text("protocol"), it["port"]));
+                closed.push(Reason::with(format!("NetworkPolicy {names} isolates its pods, and no rule opens their port {number}"), others));
+            } else if opening.iter().any(|it| it.list("from").is_empty()) {
+                is_open = true;
+            } else if admits_nobody(session, namespace, &peers).await.unwrap_or(false) {
                 let text = format!(
-                    "NetworkPolicy {names} isolates its pods, and no rule opens their port {number}"
+                    "NetworkPolicy {names} opens port {number} only to pods that do not exist"
                 );
-                answer.reasons.push(Reason::new(text));
-            }
-            Some((Verdict::NotExamined, number, names)) => {
+                closed.push(Reason::with(text, peers.iter().map(|it| peer_text(it))));
+            } else {
+                is_open = true;
+                let peers: Vec<_> = peers.iter().map(|it| peer_text(it)).collect();
                 answer.not_examined(&format!(
-                    "which clients NetworkPolicy {names} admits to port {number}"
+                    "who needs port {number}; NetworkPolicy {names} admits only {}",
+                    peers.join(", or ")
                 ));
             }
-            _ => {}
         }
     }
-}
-
-/// For an isolated pod: whether everybody reaches the port, its number there, and the policies' names.
-fn access(policies: &[Value], pod: &Value, port: &Value) -> Option<(Verdict, i64, String)> {
-    let isolates = |policy: &&Value| {
-        let selector = LabelSelector::from_object(policy["spec"].get("podSelector"));
-        policy["spec"].list("policyTypes").iter().any(|it| it == "Ingress")
-            && selector.is_ok_and(|it| it.matches_object(pod))
-    };
-    let policies: Vec<&Value> = policies.iter().filter(isolates).collect();
-    if policies.is_empty() || pod["spec"].flag("hostNetwork") {
-        return None;
+    // A port for metrics is often closed on purpose.
+    let is_partial = is_open && !closed.is_empty() && !answer.is_unhealthy();
+    for reason in closed {
+        answer.fault(reason);
     }
-    let number = number_of(pod, &port["targetPort"])?;
-    let covers = |open: &Value| {
-        let is_in = |first: i64| (first..=open.int("endPort").max(first)).contains(&number);
-        open["protocol"] == port["protocol"]
-            && (!open.has("port") || number_of(pod, &open["port"]).is_some_and(is_in))
-    };
-    let rules = policies.iter().flat_map(|it| it["spec"].list("ingress"));
-    let opening =
-        rules.filter(|it| it.list("ports").is_empty() || it.list("ports").iter().any(covers));
-    let verdicts = opening
-        .map(|it| if it.list("from").is_empty() { Verdict::Healthy } else { Verdict::NotExamined });
-    let names: Vec<&str> = policies.iter().map(|it| meta(it, "name")).collect();
-    Some((verdicts.max().unwrap_or(Verdict::Unhealthy), number, objects::some_of(&names)))
+    if is_partial {
+        answer.excuse = Some(Excuse::Intended);
+    }
 }
 
-fn number_of(pod: &Value, port: &Value) -> Option<i64> {
+/// A peer's selector as text, which is empty for all.
+fn selector(peer: &Value, field: &str) -> Option<String> {
+    Some(LabelSelector::from_object(Some(peer.get(field)?)).ok()?.to_string())
+}
+
+fn peer_text(peer: &Value) -> String {
+    let with = |labels: String| if labels.is_empty() { labels } else { format!(" with {labels}") };
+    let pods = selector(peer, "podSelector").map(with).unwrap_or_default();
+    match (peer["ipBlock"]["cidr"].as_str(), selector(peer, "namespaceSelector")) {
+        (Some(range), _) => range.to_owned(),
+        (_, Some(labels)) => format!("pods{pods} in namespaces{}", with(labels)),
+        _ => format!("pods{pods} in this namespace"),
+    }
+}
+
+async fn admits_nobody(
+    session: &Session,
+    namespace: &str,
+    peers: &[&Value],
+) -> anyhow::Result<bool> {
+    for peer in peers {
+        let mut namespaces = vec![namespace.to_owned()];
+        if let Some(labels) = selector(peer, "namespaceSelector") {
+            let found = session.list("/api/v1/namespaces", &[("labelSelector", &labels)]).await?;
+            namespaces = found.iter().map(|it| meta(it, "name").to_owned()).collect();
+        }
+        for namespace in namespaces {
+            let Some(labels) = selector(peer, "podSelector") else { return Ok(false) };
+            if !session
+                .list(&core_path(&namespace, "pods", ""), &[("labelSelector", &labels)])
+                .await?
+                .is_empty()
+            {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// A pod that resolves no names may be meant to, so that alone is no fault in a list.
+pub(super) async fn egress(session: &Session, pod: &Value, answer: &mut Answer) {
+    let namespace = meta(pod, "namespace");
+    let policies = list(session, namespace).await.unwrap_or_default();
+    let policies = isolating(&policies, pod, "Egress");
+    for it in &policies {
+        answer.need(POLICIES, namespace, meta(it, "name"));
+    }
+    let rules: Vec<_> = policies.iter().flat_map(|it| it["spec"].list("egress")).collect();
+    if policies.is_empty()
+        || rules.iter().any(|it| it.list("to").is_empty() && it.list("ports").is_empty())
+    {
+        return;
+    }
+    let leaves = |rule: &Value| {
+        rule.list("to").is_empty()
+            || namespace == "kube-system"
+            || rule.list("to").iter().any(|it| it.has("namespaceSelector") || it.has("ipBlock"))
+    };
+    let is_dns = |rule: &Value| {
+        opens(rule, pod, "UDP", 53) || rule.list("ports").iter().any(|it| it["port"] == "dns")
+    };
+    if rules.iter().any(|it| leaves(it) && is_dns(it)) {
+        return answer.not_examined(&format!(
+            "whether NetworkPolicy {} lets it reach all that it needs",
+            names(&policies)
+        ));
+    }
+    let excuse = if answer.is_unhealthy() { answer.excuse } else { Some(Excuse::Intended) };
+    answer.fault(Reason::new(format!(
+        "NetworkPolicy {} blocks DNS: no egress rule opens UDP port 53 of the cluster's DNS",
+        names(&policies)
+    )));
+    answer.excuse = excuse;
+}
+
+pub(super) fn number_of(pod: &Value, port: &Value) -> Option<i64> {
     let mut declared = objects::containers(pod).flat_map(|it| it.list("ports"));
     port.as_i64().or_else(|| declared.find(|it| it["name"] == *port)?.int_opt("containerPort"))
 }

@@ -7,12 +7,82 @@ use kijabi_model::selector::LabelSelector;
 use kijabi_model::well_known::SERVICE_LABEL;
 use serde_json::Value;
 
-use super::{Answer, Reason, Verdict, pod, policy, warnings};
+use super::{
+    Answer, Excuse, Reason, Verdict, all_of, is_recent, pod, policy, warnings, workload, written,
+};
 use crate::objects::{self, Health, meta};
-use crate::resources::Target;
+use crate::resources::{Catalog, Target};
 use crate::session::{Session, api_path, core_path};
 
-pub(super) async fn explain(session: &Session, target: &Target, service: &Value) -> Answer {
+/// The answer about one port of a Service, which an Ingress or a webhook gives by number or name.
+pub(super) async fn behind(
+    session: &Session,
+    catalog: &Catalog,
+    [namespace, name]: [&str; 2],
+    port: &Value,
+) -> Answer {
+    let examining = async {
+        let target = catalog.named("services")?.target(namespace, name);
+        let Some(mut service) = session.find(&target.path()).await? else {
+            let others = session.list(&target.collection(), &[]).await.unwrap_or_default();
+            let names: Vec<&str> = others.iter().map(|it| meta(it, "name")).collect();
+            let names = if names.is_empty() { "none".to_owned() } else { objects::some_of(&names) };
+            return Ok(Answer::waiting(
+                "does not exist",
+                vec![Reason::new(format!("Services in namespace {namespace}: {names}"))],
+            ));
+        };
+        if service["spec"]["type"] == "ExternalName" {
+            return Ok(explain(session, catalog, &target, &service).await);
+        }
+        let ports = service["spec"].list("ports");
+        let Some(own) = ports.iter().find(|it| it["port"] == *port || it["name"] == *port).cloned()
+        else {
+            let all = ports
+                .iter()
+                .map(|it| format!("{} {}", it["port"], it.text("name")).trim().to_owned());
+            let all = Reason::new(format!("its ports: {}", all.collect::<Vec<_>>().join(", ")));
+            return Ok(Answer::waiting(format!("has no port {port}"), vec![all]));
+        };
+        // Its other ports and its external address do not matter here.
+        (service["spec"]["ports"], service["spec"]["type"]) =
+            (vec![own.clone()].into(), "ClusterIP".into());
+        let mut answer = explain(session, catalog, &target, &service).await;
+        answer.excuse = answer.excuse.filter(|it| *it == Excuse::Passing);
+        if answer.is_healthy()
+            && !objects::pods_of(session, &target, &service)
+                .await?
+                .iter()
+                .any(|it| is_probed(it, &own))
+        {
+            answer.not_examined(&format!(
+                "whether the pods answer on port {}: no readiness probe tries it",
+                own["targetPort"]
+            ));
+        }
+        anyhow::Ok(answer)
+    };
+    let mut answer =
+        Box::pin(examining).await.unwrap_or_else(|it| Answer::unknown(&it.to_string(), Vec::new()));
+    answer.need("services", namespace, name);
+    answer.blaming(namespace, &format!("service/{name}"))
+}
+
+fn is_probed(pod: &Value, port: &Value) -> bool {
+    let tried = objects::containers(pod).flat_map(|it| {
+        ["httpGet", "tcpSocket", "grpc"].map(|way| &it["readinessProbe"][way]["port"])
+    });
+    tried
+        .filter(|it| !it.is_null())
+        .any(|it| policy::number_of(pod, it) == policy::number_of(pod, &port["targetPort"]))
+}
+
+pub(super) async fn explain(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    service: &Value,
+) -> Answer {
     let spec = &service["spec"];
     if spec.text("type") == "ExternalName" {
         let mut answer = Answer::fine(format!("is an alias of {}", spec.text("externalName")));
@@ -22,11 +92,14 @@ pub(super) async fn explain(session: &Session, target: &Target, service: &Value)
     let found = if spec.size("selector") == 0 {
         manual(session, target).await
     } else {
-        selected(session, target, service).await
+        selected(session, catalog, target, service).await
     };
     let mut answer = found.unwrap_or_else(|error| Answer::unknown(&error.to_string(), Vec::new()));
     let addresses = service["status"]["loadBalancer"].list("ingress");
     if spec.text("type") == "LoadBalancer" && addresses.is_empty() {
+        let may_wait = !answer.is_unhealthy() || answer.excuse.is_some();
+        answer.excuse =
+            (may_wait && is_recent(session, written(service, false))).then_some(Excuse::Passing);
         answer.verdict = Verdict::Unhealthy;
         answer.summary.push_str("; it has no external address");
         let unmet = service["status"].list("conditions").iter();
@@ -46,53 +119,134 @@ async fn manual(session: &Session, target: &Target) -> anyhow::Result<Answer> {
     Ok(match endpoints.filter(|it| it["conditions"]["ready"] != false).count() {
         0 => {
             let text = "it has no selector, and no EndpointSlice names a ready address for it";
-            Answer::waiting("has no endpoints", vec![Reason::new(text)])
+            Answer::waiting("has no endpoints", vec![Reason::new(text)]).intended()
         }
         count => Answer::fine(format!("has ready endpoints: {count}")),
     })
 }
 
-async fn selected(session: &Session, target: &Target, service: &Value) -> anyhow::Result<Answer> {
+/// No pod matches: its workloads have none, or the selector is wrong.
+async fn unselected(
+    session: &Session,
+    catalog: &Catalog,
+    namespace: &str,
+    spec: &Value,
+) -> anyhow::Result<Answer> {
+    let selector = LabelSelector::from_labels(spec.get("selector"));
+    let text = format!("its selector {selector} matches no running pod in {namespace}");
+    let mut answer = Answer::waiting("has no endpoints", vec![Reason::new(text)]);
+    for resource in ["deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"] {
+        for (owner, object) in
+            all_of(session, catalog, resource, namespace).await.unwrap_or_default()
+        {
+            if selector.matches_object(objects::pod_template(&object)) {
+                let part = Box::pin(workload::explain(session, &owner, &object))
+                    .await
+                    .blaming(namespace, &owner.to_string());
+                answer.excuse = part.excuse.or(Some(Excuse::Intended));
+                answer.need(resource, namespace, &owner.name);
+                answer.mention(&owner.to_string(), Answer { verdict: Verdict::Unhealthy, ..part });
+            }
+        }
+    }
+    if answer.excuse.is_none() {
+        if namespace == "kube-system" && spec["selector"]["k8s-app"] == "kube-dns" {
+            return Ok(Answer::unknown(
+                "it has no pods, and the nodes may answer for it",
+                Vec::new(),
+            ));
+        }
+        answer.reasons[0].details =
+            near(spec, &session.list(&core_path(namespace, "pods", ""), &[]).await?);
+    }
+    Ok(answer)
+}
+
+async fn selected(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    service: &Value,
+) -> anyhow::Result<Answer> {
     let spec = &service["spec"];
     let mut pods = objects::pods_of(session, target, service).await?;
     pods.retain(|pod| !matches!(pod["status"].text("phase"), "Succeeded" | "Failed"));
     if pods.is_empty() {
-        let selector = LabelSelector::from_labels(spec.get("selector"));
-        let all = session.list(&core_path(&target.namespace, "pods", ""), &[]).await?;
-        let text =
-            format!("its selector {selector} matches no running pod in {}", target.namespace);
-        return Ok(Answer::waiting("has no endpoints", vec![Reason::with(text, near(spec, &all))]));
+        return unselected(session, catalog, &target.namespace, spec).await;
     }
     let serves = |pod: &&Value| {
-        objects::state_of(pod).1 == Health::Good
+        pod::state(session, pod).1 == Health::Good
             || (spec.flag("publishNotReadyAddresses") && pod["status"].has("podIP"))
     };
     let ready = pods.iter().filter(serves).count();
     let mut answer = Answer::fine(format!("has {ready} of {} pods ready", pods.len()));
     if ready == 0 {
-        answer.verdict = Verdict::Unhealthy;
+        (answer.verdict, answer.excuse) = (Verdict::Unhealthy, Some(Excuse::Passing));
     }
-    answer.reasons = pod::of_many(session, &pods).await;
-    let ports = pods.iter().flat_map(objects::containers).flat_map(|it| it.list("ports"));
-    let declared: Vec<&Value> = ports.collect();
+    pod::of_many(session, &pods, &mut answer).await;
     for port in spec.list("ports") {
-        let wanted = &port["targetPort"];
-        let field = if wanted.is_string() { "name" } else { "containerPort" };
-        if declared.iter().any(|port| port[field] == *wanted) {
-            continue;
-        }
-        let text =
-            format!("port {} goes to target port {wanted}, which no pod declares", port["port"]);
-        if wanted.is_string() {
-            answer.verdict = Verdict::Unhealthy;
-            answer.reasons.push(Reason::new(format!("{text}, so it has no endpoints")));
-        } else if let Some(other) = declared.first() {
-            answer.reasons.push(Reason::new(format!("{text}; is {} meant?", other[field])));
-            answer.not_examined(&format!("whether the pods listen on port {wanted}"));
-        }
+        check_port(port, &pods, &mut answer);
     }
     policy::examine(session, service, &pods, &mut answer).await;
+    for field in ["externalTrafficPolicy", "internalTrafficPolicy"]
+        .into_iter()
+        .filter(|it| spec[it] == "Local")
+    {
+        answer.reasons.push(Reason::new(format!(
+            "{field} is Local: nodes without one of its pods drop that traffic"
+        )));
+    }
     Ok(answer)
+}
+
+fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
+    fn declared(pod: &Value) -> impl Iterator<Item = &Value> {
+        objects::containers(pod).flat_map(|it| it.list("ports"))
+    }
+    let wanted = &port["targetPort"];
+    let field = if wanted.is_string() { "name" } else { "containerPort" };
+    let has_it = |pod: &Value| {
+        declared(pod).any(|it| it[field] == *wanted && it["protocol"] == port["protocol"])
+    };
+    let lacking: Vec<&str> =
+        pods.iter().filter(|it| !has_it(it)).map(|it| meta(it, "name")).collect();
+    let text = format!("port {} goes to target port {wanted}, which", port["port"]);
+    if lacking.len() == pods.len() {
+        let same = pods.iter().flat_map(declared).find(|it| it[field] == *wanted);
+        let other = pods
+            .iter()
+            .flat_map(declared)
+            .find(|it| it.has(field))
+            .map(|it| format!("; is {} meant?", it[field]));
+        let hint = same
+            .map(|it| format!(" for {}, but for {}", port.text("protocol"), it.text("protocol")))
+            .or(other);
+        let reason =
+            Reason::new(format!("{text} no pod declares{}", hint.as_deref().unwrap_or_default()));
+        if wanted.is_string() {
+            return answer
+                .fault(Reason { details: vec!["so it has no endpoints".into()], ..reason });
+        }
+        let owners = pods.iter().filter_map(pod::workload_of).take(1);
+        let details = owners
+            .map(|(kind, name)| {
+                format!("or is its selector wrong? It picks the pods of {kind} {name}")
+            })
+            .collect();
+        answer.reasons.extend(hint.map(|_| Reason { details, ..reason }));
+    } else if lacking.is_empty() || wanted.is_string() {
+        if pods.iter().flat_map(objects::containers).any(|it| it.has("readinessProbe")) {
+            return;
+        }
+    } else {
+        answer.reasons.push(Reason::new(format!(
+            "{text} {} does not declare: is the selector too wide?",
+            objects::some_of(&lacking)
+        )));
+    }
+    if !answer.is_unhealthy() && !pods.iter().all(|pod| is_probed(pod, port)) {
+        answer.not_examined(&format!("whether the pods listen on port {wanted}, and not only on 127.0.0.1: no readiness probe tries it"));
+    }
 }
 
 /// The pods that come closest to the selector, with what they have instead.

@@ -3,61 +3,144 @@
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Answer, Reason, pod};
+use super::{Answer, Excuse, Reason, Verdict, is_recent, pod, policy, webhook, written};
 use crate::objects::{self, Health, condition, meta};
 use crate::resources::Target;
 use crate::session::{Session, core_path};
 
 pub(super) async fn explain(session: &Session, target: &Target, object: &Value) -> Answer {
-    let (spec, status) = (&object["spec"], &object["status"]);
-    let (mut answer, wanted) =
-        if target.is("jobs.batch") { job(object) } else { replicas(target, object) };
-    if answer.is_healthy() {
+    let is_job = target.is("jobs.batch");
+    let (mut answer, wanted) = if is_job { job(object) } else { replicas(target, object) };
+    if condition(&object["status"], "Complete", "True").is_some() {
         return answer;
     }
-    let reasons = &mut answer.reasons;
-    if spec.flag("paused") {
-        reasons.push(Reason::new(format!(
-            "it is paused: kubectl rollout resume {}",
-            target.arguments()
-        )));
-    }
-    if spec["updateStrategy"].text("type") == "OnDelete" {
-        reasons
-            .push(Reason::new("its strategy is OnDelete: pods are updated when you delete them"));
-    }
-    let pods = match objects::pods_of(session, target, object).await {
+    let mut pods = match objects::pods_of(session, target, object).await {
         Ok(pods) => pods,
         Err(error) => {
-            reasons.push(Reason::new(format!("its pods cannot be read: {error}")));
+            answer.not_examined(&format!("its pods cannot be read: {error}"));
             return answer;
         }
     };
-    let mut failure = condition(status, "ReplicaFailure", "True").cloned();
-    if failure.is_none() && (pods.len() as i64) < wanted {
+    // Selectors may overlap, and evicted pods stay around.
+    let is_own = |pod: &Value| {
+        target.is("replicasets.apps") || pod::workload_of(pod).is_none_or(|it| it.1 == target.name)
+    };
+    pods.retain(|pod| is_own(pod) && (answer.is_unhealthy() || pod["status"]["phase"] != "Failed"));
+    pod::depend(&mut answer, &target.namespace, objects::pod_template(object));
+    if answer.is_unhealthy() {
+        refusal(session, target, object, (pods.len() as i64) < wanted, &mut answer).await;
+        pod::of_many(session, &pods, &mut answer).await;
+        stuck(session, target, object, &pods, &mut answer);
+    } else if pods.iter().any(|pod| pod::state(session, pod).0 == "Restarting") {
+        answer.summary.push_str(", but they keep restarting");
+        answer.verdict = Verdict::Unhealthy;
+        pod::of_many(session, &pods, &mut answer).await;
+    } else if let Some(pod) = pods.first() {
+        policy::egress(session, pod, &mut answer).await;
+    }
+    answer
+}
+
+/// Adds why admission refuses its pods, if it does.
+async fn refusal(
+    session: &Session,
+    target: &Target,
+    object: &Value,
+    lacks_pods: bool,
+    answer: &mut Answer,
+) {
+    let mut failure = condition(&object["status"], "ReplicaFailure", "True").cloned();
+    if failure.is_none() && lacks_pods {
         let events = objects::events(session, object).await.into_iter();
         failure = events.rev().find(|event| event.text("reason").ends_with("Create"));
     }
-    if let Some(failure) = failure.filter(|it| it.text("reason") == "FailedCreate") {
-        let (message, text) = (failure.text("message"), "pods cannot be created");
-        let quotas = quotas(session, &target.namespace, message).await;
-        reasons.push(Reason::with(format!("{text}: {message}"), quotas));
+    let Some(failure) = failure.filter(|it| it.text("reason") == "FailedCreate") else { return };
+    let (message, namespace) = (failure.text("message"), target.namespace.as_str());
+    let text = format!("pods cannot be created: {message}");
+    let mut reason = Reason::with(&text, quotas(session, namespace, message).await);
+    let account = objects::pod_template(object)["spec"].text("serviceAccountName");
+    for (word, [resource, namespace, name]) in [
+        ("quota", ["resourcequotas", namespace, ""]),
+        (" usage per ", ["limitranges", namespace, ""]),
+        ("PodSecurity", ["namespaces", "", namespace]),
+        ("service account", ["serviceaccounts", namespace, account]),
+    ] {
+        if message.contains(word) {
+            answer.need(resource, namespace, name);
+        }
     }
-    reasons.extend(pod::of_many(session, &pods).await);
-    if let Some(blocker) = outdated_pod(target, object, &pods) {
-        reasons.push(blocker);
-        answer.suspects_change = false;
+    let reason = if let Some(hook) = webhook::named_in(message) {
+        if let Some((resource, name)) = webhook::configuration_of(session, hook).await {
+            answer.need(resource, "", &name);
+            reason.details.push(format!("its configuration: kijabi why {resource}/{name}"));
+        }
+        reason.root_as("", format!("webhook {hook}"), text)
+    } else {
+        let rule = message.split_once("forbidden: ").map_or(message, |(_, rule)| rule);
+        reason.root_as(namespace, rule.split(',').next().unwrap_or_default().to_owned(), text)
+    };
+    answer.fault(reason);
+}
+
+/// Adds what the controller waits for, and whether that is a fault.
+fn stuck(session: &Session, target: &Target, object: &Value, pods: &[Value], answer: &mut Answer) {
+    let (spec, status) = (&object["spec"], &object["status"]);
+    let has_failed =
+        ["Failed", "FailureTarget"].iter().any(|it| condition(status, it, "True").is_some());
+    let is_moving = !answer.reasons.is_empty()
+        || is_recent(session, written(object, true))
+        || spec.int("minReadySeconds") > 0;
+    answer.excuse = answer.excuse.or((is_moving && !has_failed).then_some(Excuse::Passing));
+    if spec.flag("paused") {
+        answer.reasons.push(
+            Reason::new("it is paused")
+                .advising(format!("kubectl rollout resume {}", target.arguments())),
+        );
+        answer.excuse = Some(Excuse::Intended);
     }
-    let stalled = condition(status, "Progressing", "False");
-    reasons.extend(stalled.map(|it| Reason::new(objects::reason(it))));
-    if reasons.is_empty() {
-        reasons.push(Reason::new(match spec.int("minReadySeconds") {
+    if spec["updateStrategy"].text("type") == "OnDelete" {
+        answer
+            .reasons
+            .push(Reason::new("its strategy is OnDelete: pods are updated when you delete them"));
+        answer.excuse = Some(Excuse::Intended);
+    }
+    if let Some(blocker) =
+        outdated_pod(target, object, pods).or_else(|| no_room(target, object, pods))
+    {
+        answer
+            .reasons
+            .iter_mut()
+            .flat_map(|it| &mut it.causes)
+            .for_each(|it| it.reason.details.push(blocker.text.clone()));
+        answer.reasons.push(blocker);
+        answer.acquits_change = true;
+    }
+    if let Some(stalled) = condition(status, "Progressing", "False") {
+        answer.fault(Reason::new(objects::reason(stalled)));
+    }
+    if answer.reasons.is_empty() {
+        answer.reasons.push(Reason::new(match spec.int("minReadySeconds") {
             _ if is_behind(object) => "its controller has not seen the last change yet".to_owned(),
             0 => "no pod has a problem: its controller has yet to take the next step".to_owned(),
             seconds => format!("new pods count after {seconds}s of readiness (minReadySeconds)"),
         }));
     }
-    answer
+}
+
+/// A rollout whose new pod needs the place of an old one, which waits for the new one.
+fn no_room(target: &Target, deployment: &Value, pods: &[Value]) -> Option<Reason> {
+    let (spec, status) = (&deployment["spec"], &deployment["status"]);
+    let refused = pods.iter().find_map(|pod| condition(&pod["status"], "PodScheduled", "False"))?;
+    let is_taken = ["anti-affinity", "free ports", "ReadWriteOncePod"]
+        .iter()
+        .any(|it| refused.text("message").contains(it));
+    let is_waiting = spec["strategy"].has("rollingUpdate")
+        && status.int("readyReplicas") >= spec.int("replicas");
+    let text = "its old pods may hold the place that a new one needs, and go only when that is ready; to stop one first";
+    let patch = r#"{"spec":{"strategy":{"rollingUpdate":{"maxUnavailable":1}}}}"#;
+    (is_taken && is_waiting).then(|| {
+        Reason::new(text).advising(format!("kubectl patch {} -p '{patch}'", target.arguments()))
+    })
 }
 
 /// A StatefulSet waits for a broken pod even after the template that broke it was replaced.
@@ -73,15 +156,13 @@ fn outdated_pod(target: &Target, set: &Value, pods: &[Value]) -> Option<Reason> 
             && matches!(objects::state_of(pod), (_, Health::Bad) | ("NotReady", _))
     })?;
     let (name, namespace) = (meta(pod, "name"), &target.namespace);
-    Some(Reason::new(format!(
-        "pod/{name} has an earlier template, and is not replaced until it is ready: \
-         kubectl delete pod/{name} -n {namespace}"
-    )))
+    let text = format!("pod/{name} has an earlier template, and is not replaced until it is ready");
+    Some(Reason::new(text).advising(format!("kubectl delete pod/{name} -n {namespace}")))
 }
 
 fn is_behind(object: &Value) -> bool {
     object["status"].int("observedGeneration") < object["metadata"].int("generation")
-        && object.text("kind") != "Job"
+        && !object["spec"].has("parallelism")
 }
 
 /// The verdict on the counts, and how many pods there should be.
@@ -112,13 +193,17 @@ fn replicas(target: &Target, object: &Value) -> (Answer, i64) {
                 format!("nodeSelector: {key}={}", value.as_str().unwrap_or_default())
             });
             let text = "no node matches its node selector, affinity and tolerations";
-            Answer::waiting("has no pods", vec![Reason::with(text, labels)])
+            Answer::waiting("has no pods", vec![Reason::with(text, labels)]).intended()
         }
         0 if all == 0 => Answer::fine("is scaled to 0"),
         _ if updated + held_back < all => {
             let counts = format!("{updated} of {wanted} pods are up to date, {ready} ready");
             Answer::waiting(format!("has not finished its rollout: {counts}"), Vec::new())
         }
+        _ if ready == wanted && all == wanted && updated < all => Answer::fine(format!(
+            "has {ready} of {wanted} pods ready; partition {held_back} keeps {} at an earlier template",
+            all - updated
+        )),
         _ if ready == wanted && all == wanted => {
             Answer::fine(format!("has {ready} of {wanted} pods ready"))
         }
@@ -139,7 +224,7 @@ fn job(job: &Value) -> (Answer, i64) {
     } else if let Some(failed) = failed {
         (Answer::waiting("has failed", vec![Reason::new(objects::reason(failed))]), 0)
     } else if spec.flag("suspend") {
-        (Answer::waiting("is suspended", vec![Reason::new("spec.suspend is true")]), 0)
+        (Answer::waiting("is suspended", vec![Reason::new("spec.suspend is true")]).intended(), 0)
     } else if active > 0 && status.int("ready") >= running {
         (Answer::fine(format!("is running: {counts}")), 0)
     } else {

@@ -1,0 +1,65 @@
+//! The list of causes, as `kijabi why` has it. Its verdicts also colour the other pages.
+
+use std::sync::Arc;
+
+use kijabi_common::clock::{self, Instant};
+use maud::{Markup, html};
+use tokio::sync::Mutex;
+
+use super::frame::{Page, class, command};
+use crate::limits;
+use crate::why::{Reason, Survey};
+
+/// The last survey: its namespace and time, and until when it serves.
+#[derive(Default)]
+pub(super) struct Surveys(Mutex<Option<(String, Instant, Arc<Survey>)>>);
+
+impl Surveys {
+    pub(super) async fn get(&self, page: &Page<'_>) -> anyhow::Result<Arc<Survey>> {
+        let (mut last, key) = (self.0.lock().await, page.place.view("").link());
+        let began = clock::now();
+        if let Some((.., survey)) = last.as_ref().filter(|it| it.0 == key && began < it.1) {
+            return Ok(survey.clone());
+        }
+        let catalog = page.catalog().await?;
+        let survey =
+            Arc::new(Box::pin(Survey::of(&page.session, &catalog, &page.place.namespace)).await?);
+        // The costlier it is, the longer it serves.
+        *last = Some((key, clock::now() + 2 * began.elapsed(), survey.clone()));
+        Ok(survey)
+    }
+}
+
+pub(super) fn reason(reason: &Reason) -> Markup {
+    let line = reason.command.as_deref().unwrap_or_default();
+    html! {
+        p { (reason.text.strip_suffix(line).unwrap_or(&reason.text)) @if !line.is_empty() { (command(line)) } }
+        @if !reason.details.is_empty() { pre { (reason.first_details().join("\n")) } }
+    }
+}
+
+pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Markup> {
+    let (survey, place) = (page.survey().await?, &page.place);
+    let (answer, (findings, pager)) = (survey.answer(), page.paged(&survey.findings));
+    Ok(html! {
+        div class={ "verdict causes " (class(answer.health())) } {
+            strong {
+                @if place.namespace.is_empty() { "The cluster" } @else { "Namespace " (place.namespace) }
+                " " (answer.summary)
+            }
+            @for finding in findings { article {
+                (reason(&finding.reason))
+                p.affects {
+                    span.faint { "Affects" @if !finding.namespace.is_empty() { " in " (finding.namespace) } }
+                    @for it in finding.affects.iter().take(limits::DETAILS) {
+                        a href=(place.object(&it.resource.id(), &it.namespace, &it.name)) { (it) }
+                    }
+                    @if finding.affects.len() > limits::DETAILS { "and " (finding.affects.len() - limits::DETAILS) " more" }
+                }
+                @for it in &finding.past { (reason(it)) }
+            } }
+            @if survey.findings.len() > findings.len() { (pager) }
+            @for note in &survey.notes { p.faint { (note.text) } }
+        }
+    })
+}

@@ -1,0 +1,216 @@
+//! A verdict with its reasons, the causes at their root, and what the object depends on. Pure.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::limits;
+use crate::objects::Health;
+
+/// What is at the root of a fault. Objects that suffer from the same have the same key.
+#[derive(Clone)]
+pub(crate) struct Cause {
+    /// Empty for the cluster.
+    pub(crate) namespace: String,
+    pub(super) key: String,
+    pub(crate) reason: Reason,
+}
+
+#[derive(Clone, Serialize)]
+pub(crate) struct Reason {
+    pub(crate) text: String,
+    pub(crate) details: Vec<String>,
+    /// The command at the end of the text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
+    #[serde(skip)]
+    pub(super) causes: Vec<Cause>,
+}
+
+impl Reason {
+    pub(super) fn new(text: impl Into<String>) -> Self {
+        Self::with(text, [])
+    }
+
+    pub(super) fn with(text: impl Into<String>, details: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            text: text.into(),
+            details: details.into_iter().collect(),
+            command: None,
+            causes: Vec::new(),
+        }
+    }
+
+    pub(super) fn advising(self, command: String) -> Self {
+        Self { text: format!("{}: {command}", self.text), command: Some(command), ..self }
+    }
+
+    /// Marks it as a cause whose text stands alone.
+    pub(super) fn root(self, namespace: &str) -> Self {
+        let text = self.text.clone();
+        self.root_as(namespace, text.clone(), text)
+    }
+
+    /// Marks it as a cause, which a list shows as `text`.
+    pub(super) fn root_as(mut self, namespace: &str, key: String, text: String) -> Self {
+        let reason = Self { text, causes: Vec::new(), ..self.clone() };
+        self.causes = vec![Cause { namespace: namespace.to_owned(), key, reason }];
+        self
+    }
+
+    /// Its text, and its details indented.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        std::iter::once(self.text.clone()).chain(self.details.iter().map(|it| format!("  {it}")))
+    }
+
+    /// As many details as a reader takes in.
+    pub(crate) fn first_details(&self) -> Vec<String> {
+        let more = self.details.len().saturating_sub(limits::DETAILS);
+        let more = (more > 0).then(|| format!("and {more} more"));
+        self.details.iter().take(limits::DETAILS).cloned().chain(more).collect()
+    }
+}
+
+/// Worst first. In JSON it is `healthy`: false, null or true.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(into = "Option<bool>")]
+pub(crate) enum Verdict {
+    Unhealthy,
+    /// Nothing wrong was found, but there is no rule or no right to tell that it works.
+    #[default]
+    NotExamined,
+    Healthy,
+}
+
+impl From<Verdict> for Option<bool> {
+    fn from(verdict: Verdict) -> Self {
+        (verdict != Verdict::NotExamined).then_some(verdict == Verdict::Healthy)
+    }
+}
+
+/// Why an object that does not work is no fault in a list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Excuse {
+    /// It is starting or ending.
+    Passing,
+    /// Its settings ask for that.
+    Intended,
+}
+
+/// Resource, namespace and name. Without a name, all of the resource.
+pub(super) type Need = [String; 3];
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Answer {
+    #[serde(rename = "healthy")]
+    pub(crate) verdict: Verdict,
+    /// Continues the object's name to a sentence.
+    pub(crate) summary: String,
+    pub(crate) reasons: Vec<Reason>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) healthy_until: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_change: Option<Reason>,
+    /// Whether undoing the last change is known not to help.
+    #[serde(skip)]
+    pub(super) acquits_change: bool,
+    #[serde(skip)]
+    pub(super) excuse: Option<Excuse>,
+    #[serde(skip)]
+    pub(super) needs: BTreeSet<Need>,
+}
+
+impl Answer {
+    pub(super) fn fine(summary: impl Into<String>) -> Self {
+        Self { verdict: Verdict::Healthy, summary: summary.into(), ..Self::default() }
+    }
+
+    pub(super) fn waiting(summary: impl Into<String>, reasons: Vec<Reason>) -> Self {
+        Self { verdict: Verdict::Unhealthy, reasons, ..Self::fine(summary) }
+    }
+
+    pub(super) fn unknown(why: &str, reasons: Vec<Reason>) -> Self {
+        Self { reasons, summary: format!("was not examined: {why}"), ..Self::default() }
+    }
+
+    pub(super) fn intended(self) -> Self {
+        Self { excuse: Some(Excuse::Intended), ..self }
+    }
+
+    /// Names something on which the object's health depends, and which is not known.
+    pub(super) fn not_examined(&mut self, what: &str) {
+        self.verdict = self.verdict.min(Verdict::NotExamined);
+        let text = format!("not examined: {what}");
+        if self.reasons.iter().all(|it| it.text != text) {
+            self.reasons.push(Reason::new(text));
+        }
+    }
+
+    pub(super) fn fault(&mut self, reason: Reason) {
+        (self.verdict, self.excuse) = (Verdict::Unhealthy, None);
+        self.reasons.push(reason);
+    }
+
+    pub(super) fn need(&mut self, resource: &str, namespace: &str, name: &str) {
+        self.needs.insert([resource, namespace, name].map(str::to_owned));
+    }
+
+    /// Adds the answer about a part as one reason, unless that is healthy. The verdict stays.
+    pub(super) fn mention(&mut self, label: &str, mut part: Self) {
+        self.needs.append(&mut part.needs);
+        self.acquits_change |= part.acquits_change;
+        if !part.is_healthy() {
+            let details = part.reasons.iter().flat_map(Reason::lines);
+            let reason = Reason::with(format!("{label} {}", part.summary), details);
+            self.reasons.push(Reason { causes: part.causes().cloned().collect(), ..reason });
+        }
+    }
+
+    /// The same for a part without which the object does not work.
+    pub(super) fn include(&mut self, label: &str, part: Self) {
+        if part.is_unhealthy() && (!self.is_unhealthy() || part.excuse.is_none()) {
+            self.excuse = part.excuse;
+        }
+        self.verdict = self.verdict.min(part.verdict);
+        self.mention(label, part);
+    }
+
+    /// Makes the object itself the cause of a fault that has no other, and no excuse.
+    pub(super) fn blaming(mut self, namespace: &str, label: &str) -> Self {
+        if self.is_unhealthy() && self.excuse.is_none() && self.causes().next().is_none() {
+            if self.reasons.is_empty() {
+                self.reasons.push(Reason::new("no rule found the cause"));
+            }
+            let details = self.reasons.iter().flat_map(Reason::lines);
+            self.reasons[0].causes =
+                Reason::with(format!("{label} {}", self.summary), details).root(namespace).causes;
+        }
+        self
+    }
+
+    pub(super) fn causes(&self) -> impl Iterator<Item = &Cause> {
+        self.reasons.iter().flat_map(|reason| &reason.causes)
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.verdict == Verdict::Healthy
+    }
+
+    pub(super) fn is_unhealthy(&self) -> bool {
+        self.verdict == Verdict::Unhealthy
+    }
+
+    /// Its colour, wherever it is shown.
+    pub(crate) fn health(&self) -> Health {
+        match self.verdict {
+            Verdict::Unhealthy if self.excuse.is_some() && self.causes().next().is_none() => {
+                Health::Waiting
+            }
+            Verdict::Unhealthy => Health::Bad,
+            Verdict::NotExamined => Health::Done,
+            Verdict::Healthy => Health::Good,
+        }
+    }
+}

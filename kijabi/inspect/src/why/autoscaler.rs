@@ -1,0 +1,116 @@
+//! Why a HorizontalPodAutoscaler does not scale.
+
+use kijabi_model::look::Look as _;
+use serde_json::Value;
+
+use super::{Answer, Excuse, Reason, all_of, is_recent, reported, workload, written};
+use crate::objects::{self, condition};
+use crate::resources::{Catalog, Target};
+use crate::session::Session;
+
+pub(super) async fn explain(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    scaler: &Value,
+) -> Answer {
+    let (spec, status, namespace) = (&scaler["spec"], &scaler["status"], target.namespace.as_str());
+    let (reference, failing) = (&spec["scaleTargetRef"], |text: String| {
+        Answer::waiting("cannot scale", vec![Reason::new(text)])
+    });
+    let Some(scaled) = catalog.owner(namespace, reference) else {
+        let (kind, version) = (reference.text("kind"), reference.text("apiVersion"));
+        let meant =
+            catalog.named(kind).map(|it| format!("; is {} in {} meant?", it.kind, it.api_version));
+        return failing(format!(
+            "scaleTargetRef names kind {kind:?} in apiVersion {version:?}, which does not exist{}",
+            meant.unwrap_or_default()
+        ));
+    };
+    let mut answer = match session.find(&scaled.path()).await {
+        Err(error) => Answer::unknown(&error.to_string(), Vec::new()),
+        Ok(None) => failing(format!("its target {scaled} does not exist")),
+        Ok(Some(it)) if it["spec"]["replicas"] == 0 && spec["minReplicas"] != 0 => {
+            let command =
+                format!("kubectl scale {} --replicas={}", scaled.arguments(), spec["minReplicas"]);
+            Answer::waiting(
+                "is paused",
+                vec![
+                    Reason::new(format!("{scaled} is scaled to 0; to start it")).advising(command),
+                ],
+            )
+            .intended()
+        }
+        Ok(Some(object)) => scaling(session, scaler, &scaled, &object).await,
+    };
+    answer.need(&scaled.resource.id(), namespace, &scaled.name);
+    let mut all =
+        all_of(session, catalog, &target.resource.id(), namespace).await.unwrap_or_default();
+    all.retain(|(_, other)| {
+        objects::referred(&other["spec"]["scaleTargetRef"]) == objects::referred(reference)
+    });
+    if all.len() > 1 {
+        let names = objects::some_of(&all.iter().map(|it| &it.0.name).collect::<Vec<_>>());
+        answer
+            .fault(Reason::new(format!("autoscalers {names} all scale {scaled}")).root(namespace));
+    }
+    let is_held = |it: &&Value| it.text("reason").ends_with("Stabilized");
+    answer.reasons.extend(condition(status, "AbleToScale", "True").filter(is_held).map(reported));
+    answer.reasons.extend(condition(status, "ScalingLimited", "True").map(reported));
+    answer
+}
+
+async fn scaling(session: &Session, scaler: &Value, scaled: &Target, object: &Value) -> Answer {
+    let (spec, status) = (&scaler["spec"], &scaler["status"]);
+    let (least, most, now) =
+        (spec.int("minReplicas"), spec.int("maxReplicas"), status.int("currentReplicas"));
+    let mut answer =
+        Answer::fine(format!("keeps {scaled} at {now} replicas, between {least} and {most}"));
+    let is_active = condition(status, "ScalingActive", "True").is_some();
+    let unmet: Vec<_> = ["AbleToScale", "ScalingActive"]
+        .iter()
+        .filter_map(|it| condition(status, it, "False"))
+        .collect();
+    if !unmet.is_empty() {
+        answer = Answer::waiting("cannot scale", unmet.into_iter().map(reported).collect());
+        // New pods have no metrics at first.
+        answer.excuse = is_recent(session, written(scaler, false).max(written(object, true)))
+            .then_some(Excuse::Passing);
+        if scaled.resource.group == "apps" {
+            answer.mention(&scaled.to_string(), workload::explain(session, scaled, object).await);
+        }
+    } else if !is_active {
+        answer = Answer::unknown("its controller has not reported yet", Vec::new());
+    } else if condition(status, "ScalingLimited", "True")
+        .is_some_and(|it| it["reason"] == "TooManyReplicas")
+    {
+        answer.fault(Reason::new(format!("the load asks for more than maxReplicas, {most}")));
+    }
+    // Pods, because admission adds sidecars and defaults.
+    let pods = if is_active {
+        Vec::new()
+    } else {
+        objects::pods_of(session, scaled, object).await.unwrap_or_default()
+    };
+    for metric in spec
+        .list("metrics")
+        .iter()
+        .map(|it| &it["resource"])
+        .filter(|it| it["target"]["type"] == "Utilization")
+    {
+        let (name, requests) = (metric.text("name"), |it: &Value| {
+            it["resources"]["requests"].has(metric.text("name"))
+        });
+        let lacking = pods.iter().filter(|pod| !requests(&pod["spec"])).find_map(|pod| {
+            Some((
+                objects::meta(pod, "name"),
+                pod["spec"].list("containers").iter().find(|it| !requests(it))?.text("name"),
+            ))
+        });
+        if let Some((pod, container)) = lacking {
+            answer.fault(Reason::new(format!("container {container} of pod/{pod} has no {name} request, of which utilization is a percentage")));
+            "cannot scale".clone_into(&mut answer.summary);
+        }
+    }
+    answer
+}

@@ -1,0 +1,115 @@
+//! Why a deletion does not end.
+
+use kijabi_model::look::Look as _;
+use serde_json::{Value, json};
+
+use super::{Answer, Excuse, Reason, all_of, claim, is_recent, pod, webhook};
+use crate::limits;
+use crate::objects::{self, meta};
+use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
+use crate::session::Session;
+
+/// What the object itself says.
+pub(super) fn terminating(session: &Session, object: &Value) -> Answer {
+    let meaning = |name: &str| match name {
+        "foregroundDeletion" => ": its dependents must go first",
+        _ if objects::foreign_finalizers(object).contains(&name) => {
+            ": its controller must remove it"
+        }
+        _ => "",
+    };
+    let finalizers = object["metadata"].list("finalizers").iter().filter_map(Value::as_str);
+    let mut reasons: Vec<_> = finalizers
+        .map(|it| Reason::new(format!("finalizer {it} is still set{}", meaning(it))))
+        .collect();
+    let conditions = object["status"].list("conditions").iter();
+    let remaining =
+        conditions.filter(|it| it.text("type").starts_with("Namespace") && it["status"] == "True");
+    reasons.extend(remaining.map(|it| Reason::new(it.text("message"))));
+    let is_young = is_recent(session, objects::time(&object["metadata"]["deletionTimestamp"]));
+    Answer {
+        excuse: is_young.then_some(Excuse::Passing),
+        ..Answer::waiting("is being deleted", reasons)
+    }
+}
+
+pub(super) async fn explain(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    object: &Value,
+) -> Answer {
+    let mut answer = if target.is(CLAIMS) {
+        claim::explain(session, object).await
+    } else {
+        terminating(session, object)
+    };
+    if answer.excuse.is_some() && session.snapshot.is_some() {
+        return answer;
+    }
+    if !target.is("secrets") {
+        let text = "if this is a mistake, save the volumes that may go with it before you delete pods or remove finalizers";
+        let how = format!("set them to Retain; with a history: kijabi undo {}", target.arguments());
+        answer.reasons.push(Reason::with(text, [how]));
+    }
+    if target.is(VOLUMES) && object["status"]["phase"] == "Bound" {
+        let claim = &object["spec"]["claimRef"];
+        answer.reasons.push(Reason::new(format!(
+            "claim {}/{} is still bound to it",
+            claim.text("namespace"),
+            claim.text("name")
+        )));
+    }
+    if target.is("namespaces") {
+        for (api, object) in
+            all_of(session, catalog, webhook::API_SERVICES, "").await.unwrap_or_default()
+        {
+            let part =
+                webhook::api_service(session, catalog, &object).await.blaming("", &api.to_string());
+            if part.is_unhealthy() {
+                answer.mention(&format!("its contents cannot be listed, because {api}"), part);
+            }
+        }
+    }
+    let mut pods = objects::pods_of(session, target, object).await.unwrap_or_default();
+    let mut held = objects::contained(session, catalog, target).await;
+    if let Some((pod, _)) = held.iter().find(|it| it.0.is("pods")) {
+        pods = session.list(&pod.collection(), &[]).await.unwrap_or_default();
+    }
+    pods.retain(objects::is_terminating);
+    pod::of_many(session, &pods, &mut answer).await;
+    held.retain(|it| !it.0.is("pods"));
+    held.push((target.clone(), object.clone()));
+    let is_stuck = answer.excuse.is_none();
+    for (target, object) in held
+        .iter()
+        .filter(|it| !objects::foreign_finalizers(&it.1).is_empty())
+        .take(limits::DETAILS)
+    {
+        let reason = release(&target.to_string(), &target.resource.id(), object);
+        answer
+            .reasons
+            .extend(reason.map(|it| if is_stuck { it.root(&target.namespace) } else { it }));
+    }
+    answer
+}
+
+/// How to remove the first finalizer that is not the cluster's own, and no other.
+pub(super) fn release(label: &str, resource: &str, object: &Value) -> Option<Reason> {
+    let name = *objects::foreign_finalizers(object).first()?;
+    let index = object["metadata"].list("finalizers").iter().position(|it| it == name)?;
+    let path = format!("/metadata/finalizers/{index}");
+    let patch =
+        json!([{"op": "test", "path": path, "value": name}, {"op": "remove", "path": path}]);
+    let namespace = Some(meta(object, "namespace")).filter(|it| !it.is_empty());
+    let scope = namespace.map(|it| format!(" -n {it}")).unwrap_or_default();
+    let [subject, patch] = [format!("{resource}/{}", meta(object, "name")), patch.to_string()]
+        .map(|it| crate::terminal::quoted(&it));
+    let text = format!(
+        "{label} waits for finalizer {name}. If its controller is gone for good, skip the clean-up"
+    );
+    Some(
+        Reason::new(text)
+            .advising(format!("kubectl patch {subject}{scope} --type=json -p {patch}")),
+    )
+}

@@ -1,0 +1,129 @@
+//! What the API server calls: admission and conversion webhooks, and aggregated APIs.
+
+use kijabi_model::look::Look as _;
+use serde_json::Value;
+
+use super::{Answer, Reason, any, is_recent, reported, service};
+use crate::objects::{self, condition, meta};
+use crate::resources::{Catalog, Target};
+use crate::session::{Session, api_path};
+
+pub(super) const API_SERVICES: &str = "apiservices.apiregistration.k8s.io";
+pub(super) const CONFIGURATIONS: [&str; 2] = [
+    "mutatingwebhookconfigurations.admissionregistration.k8s.io",
+    "validatingwebhookconfigurations.admissionregistration.k8s.io",
+];
+
+/// The webhook that a refusal says could not be called.
+pub(super) fn named_in(message: &str) -> Option<&str> {
+    message.split_once("failed calling webhook \"")?.1.split('"').next()
+}
+
+/// Resource and name of the configuration that has a webhook.
+pub(super) async fn configuration_of(
+    session: &Session,
+    hook: &str,
+) -> Option<(&'static str, String)> {
+    for resource in CONFIGURATIONS {
+        let (plural, group) = resource.split_once('.')?;
+        let all =
+            session.list(&api_path(&format!("{group}/v1"), "", plural, ""), &[]).await.ok()?;
+        if let Some(found) =
+            all.iter().find(|it| it.list("webhooks").iter().any(|it| it["name"] == hook))
+        {
+            return Some((resource, meta(found, "name").to_owned()));
+        }
+    }
+    None
+}
+
+/// Whether the server of a `clientConfig`, or of an APIService's spec, can be reached.
+async fn callee(session: &Session, catalog: &Catalog, config: &Value) -> Answer {
+    let mut answer = Answer::fine("cannot be called");
+    if let Some(service) = config.get("service") {
+        let [namespace, name] = ["namespace", "name"].map(|it| service.text(it));
+        let part = service::behind(session, catalog, [namespace, name], &service["port"]).await;
+        answer.include(&format!("service/{name} in namespace {namespace}"), part);
+        // A newline in base64, which generators leave for an injector to replace.
+        if ["", "Cg=="].contains(&config.text("caBundle")) && !config.flag("insecureSkipTLSVerify")
+        {
+            answer.fault(Reason::new(
+                "its caBundle is empty, so the API server trusts only the machine's own CAs",
+            ));
+        }
+    }
+    answer
+}
+
+pub(super) async fn explain(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    configuration: &Value,
+) -> Answer {
+    let mut answer = Answer::unknown(
+        "no fault was found, but only a call tells that a webhook answers",
+        Vec::new(),
+    );
+    let events = session
+        .list("/api/v1/events", &[("fieldSelector", "reason=FailedCreate")])
+        .await
+        .unwrap_or_default();
+    for hook in configuration.list("webhooks").iter().filter(|it| !it.list("rules").is_empty()) {
+        let (name, mut part) =
+            (hook.text("name"), callee(session, catalog, &hook["clientConfig"]).await);
+        let is_own = |it: &&Value| {
+            named_in(it.text("message")) == Some(name)
+                && is_recent(session, objects::event_time(it))
+        };
+        if let Some(event) = events.iter().rfind(is_own).filter(|_| !part.is_unhealthy()) {
+            part.fault(Reason::new(event.text("message")));
+        }
+        if !part.is_unhealthy() {
+            answer.needs.append(&mut part.needs);
+            continue;
+        }
+        let resources = hook.list("rules").iter().flat_map(|it| it.list("resources"));
+        let resources = objects::some_of(&resources.filter_map(Value::as_str).collect::<Vec<_>>());
+        part.reasons.push(if hook["failurePolicy"] == "Fail" {
+            let patch = format!(r#"{{"webhooks":[{{"name":"{name}","failurePolicy":"Ignore"}}]}}"#);
+            let text = format!("so writes of {resources} fail; to let them pass unchecked");
+            Reason::new(text).advising(format!("kubectl patch {} -p '{patch}'", target.arguments()))
+        } else {
+            Reason::new(format!("so writes of {resources} pass without it (failurePolicy Ignore)"))
+        });
+        let (key, is_fault) = (format!("webhook {name}"), part.health() == objects::Health::Bad);
+        answer.include(&key, part);
+        if is_fault && let Some(last) = answer.reasons.pop() {
+            answer.reasons.push(last.clone().root_as("", key, last.text));
+        }
+        "has a webhook that cannot be called".clone_into(&mut answer.summary);
+    }
+    answer
+}
+
+pub(super) async fn api_service(session: &Session, catalog: &Catalog, api: &Value) -> Answer {
+    if !api["spec"].has("service") || condition(&api["status"], "Available", "True").is_some() {
+        return Answer::fine("is available");
+    }
+    let mut answer = callee(session, catalog, &api["spec"]).await;
+    answer.reasons.extend(api["status"].list("conditions").iter().map(reported));
+    let text = "no namespace can be deleted meanwhile; if its server is gone for good";
+    answer.fault(
+        Reason::new(text).advising(format!("kubectl delete apiservice/{}", meta(api, "name"))),
+    );
+    Answer { summary: "is not available".into(), ..answer }
+}
+
+pub(super) async fn definition(session: &Session, catalog: &Catalog, definition: &Value) -> Answer {
+    let mut answer = any(session, definition).await;
+    answer.reasons.extend(condition(&definition["status"], "NamesAccepted", "False").map(reported));
+    let part =
+        callee(session, catalog, &definition["spec"]["conversion"]["webhook"]["clientConfig"])
+            .await;
+    if part.is_unhealthy() && definition["spec"].list("versions").len() > 1 {
+        answer = Answer::fine("cannot convert between its versions");
+        answer.include("its conversion webhook", part);
+    }
+    answer
+}

@@ -1,0 +1,137 @@
+"""`kijabi why` along a path, back in time, and for all objects at once."""
+
+import os
+import time
+
+import pytest
+
+from harness import eventually, pod
+from harness.bulk import Connections
+from harness.commands import Shell, editor, follow, has, moment, says
+from harness.workloads import NOWHERE, wait_pods
+
+from .scene import Scene
+
+
+def causes(sh, flags=""):
+    return {
+        it["text"]: [name.split()[0] for name in it["affects"]]
+        for it in sh.json(f"kijabi why {flags}")["causes"]
+    }
+
+
+def test_a_healthy_cluster_gets_no_complaint(hollow, sh):
+    scene = Scene(hollow, sh).serve().ingress().budget(minAvailable=1).cron(suspend=True)
+    scene.deploy(name="idle", replicas=0).kubectl("expose deploy/idle")
+    says(sh, "-A", "the cluster shows no fault\n")
+    assert sh.json("kijabi why -A")["healthy"] is True
+    says(
+        editor(hollow, sh, "viewer", "view"),
+        "",
+        "shows no fault",
+        "cronjob/web",
+        "not examined in full",
+        "ingress/web",
+    )
+    has(sh.fails("kijabi why -n nowhere"), "found no namespace/nowhere")
+
+
+@pytest.mark.parametrize(
+    ("accident", "cause", "change"),
+    [
+        (
+            "set selector svc/web app=wbe",
+            "app=wbe matches no",
+            "service/web, on which it depends, was changed",
+        ),
+        ("delete svc/web", "does not exist", "service/web, on which it depends, was deleted"),
+        (
+            "scale deploy/web --replicas=0",
+            "is scaled to 0",
+            "deployment/web, on which it depends, was changed",
+        ),
+        ("delete deploy/web", "has no endpoints", "deployment/web, on which it depends, was deleted"),
+        ("create -f -", "no rule opens", "networkpolicy/gate, on which it depends, was created"),
+    ],
+)
+def test_an_ingress_names_the_change_behind_it_and_the_advice_helps(hollow, sh, accident, cause, change):
+    alice = editor(hollow, sh, "alice")
+    Scene(hollow, sh).serve().ingress().kubectl("label ingress/web harmless=yes")
+    before = moment(hollow)
+    policy = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: gate}"
+    alice(f"kubectl {accident}", policy)
+    text = says(sh, "ingress/web", cause, "showed no fault until", f"{change} by alice")
+    assert "harmless" not in text and sh.json("kijabi why ingress/web")["healthyUntil"][:19] >= before[:19]
+    assert len(causes(sh)) == 1
+    follow(sh, text, "kubectl delete" if "created" in change else "kijabi undo")
+    says(sh, "ingress/web", "leads to ready pods")
+
+
+def test_one_entry_for_each_cause(hollow, sh):
+    scene, volumes = Scene(hollow, sh), [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    scene.deploy(replicas=3, volumes=volumes).deploy(name="cart", volumes=volumes).expose().ingress()
+    scene.deploy(name="search", replicas=2, **NOWHERE)
+    wanted = [["deployment/cart", "deployment/web", "service/web", "ingress/web"], ["deployment/search"]]
+    eventually(lambda: list(causes(sh).values()) == wanted)
+    says(sh, f"ns/{hollow.namespace}", "has 2 faults", "claim data does not exist", "didn't match")
+
+
+def test_a_lost_node_is_not_blamed_on_an_edit(hollow, sh):
+    scene = (
+        Scene(hollow, sh).make("nodes", "lost").deploy(nodeName="lost").deploy(name="cart", nodeName="lost")
+    )
+    scene.kubectl("label deploy/web harmless=yes")
+    hollow.nodes.patch(
+        "lost/status", {"status": {"conditions": [{"type": "Ready", "status": "False", "reason": "Off"}]}}
+    )
+    assert "undo" not in says(sh, "deploy/web", "its node lost is not ready")
+    eventually(lambda: list(causes(sh).values()) == [["deployment/cart", "deployment/web"]])
+
+
+def test_a_budget_and_a_webhook_with_advice_that_helps(hollow, sh):
+    scene = Scene(hollow, sh).serve().budget(minAvailable=1)
+    node = wait_pods(hollow, "web", 1)[0]["spec"]["nodeName"]
+    scene.kubectl(f"cordon {node}")
+    text = says(
+        sh,
+        f"node/{node}",
+        f"a drain waits for pod {hollow.namespace}/",
+        f"-n {hollow.namespace} --replicas=2",
+    )
+    follow(sh, says(sh, "pdb/web", "from being drained"), "kubectl scale")
+    says(sh, "pdb/web", "allows evictions: 1")
+    follow(sh, text, "kubectl uncordon")
+
+    scene.webhook("missing").kubectl("scale deploy/web --replicas=3")
+    text = follow(sh, says(sh, "deploy/web", "failed calling webhook"), "kijabi why")
+    follow(sh, has(text, "service/missing", "does not exist"), "kubectl patch")
+    scene.ready(3)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_many_pods(servers, tmp_path):
+    """`-rP` prints the time. No controller runs, so the test writes each status."""
+    count = int(os.environ.get("KIJABI_WHY_PODS", 10_000))
+    api = servers.apiserver("--disable-admission-plugins=ServiceAccount").within("default")
+    sh, ready = Shell(api.kubeconfig, tmp_path), [{"type": "Ready", "status": "True"}]
+    apps, scene = [f"app{index}" for index in range(count // 100)], Scene(api, sh)
+    for app in apps:
+        scene.deploy(name=app, replicas=100).make(
+            "services", app, spec={"selector": {"app": app}, "ports": [{"port": 80}]}
+        )
+        counts = dict.fromkeys(["replicas", "readyReplicas", "updatedReplicas"], 100)
+        api.deployments.patch(f"{app}/status", {"status": {"observedGeneration": 1, **counts}})
+    pods = [pod(f"{app}-{index}", metadata={"labels": {"app": app}}) for app in apps for index in range(100)]
+    with Connections(api) as connections:
+        connections.send(("POST", api.pods.path(), it) for it in pods)
+        status = {"status": {"phase": "Running", "conditions": ready}}
+        connections.send(
+            ("PUT", api.pods.path(it["metadata"]["name"] + "/status"), it | status) for it in pods
+        )
+    scene.expose("typo")
+    began, used = time.monotonic(), os.times().children_user
+    assert list(causes(sh, "-A").values()) == [["service/web"]]
+    print(
+        f"{count} pods: {time.monotonic() - began:.2f} s, {os.times().children_user - used:.2f} s of its own CPU"
+    )
