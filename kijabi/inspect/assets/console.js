@@ -92,6 +92,7 @@ document.addEventListener("click", (event) => {
   const link = event.target.closest("a[href]");
   if (!link || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
   event.preventDefault();
+  document.querySelector("input:focus")?.blur();
   if (!link.matches(".time")) scrollTo(0, 0);
   go(link.getAttribute("href"));
 });

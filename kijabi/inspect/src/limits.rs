@@ -30,6 +30,8 @@ pub(crate) const DETAILS: usize = 12;
 pub(crate) const SETTLING_SECONDS: i64 = 60;
 /// Objects that `why` examines, or lists that it reads, at once.
 pub(crate) const EXAMINED_AT_ONCE: usize = 16;
+/// Pods without a workload that it explains in a list; each takes a request.
+pub(crate) const LONE_PODS: usize = 50;
 /// Causes in a list for which it asks the past.
 pub(crate) const CAUSES_TRACED: usize = 10;
 /// How long it searches for the last healthy moment: of one object, and of all in a list.

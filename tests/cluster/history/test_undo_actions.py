@@ -1,4 +1,4 @@
-"""`kijabi undo` of whole actions. KIJABI_ACCIDENTS=100 tries that many seeds."""
+"""`kijabi undo` of whole actions. KIJABI_ACCIDENTS is the number of seeds in a long run."""
 
 import json
 import os
@@ -15,6 +15,7 @@ from harness.workloads import NOWHERE, job, template, wait_pods, workload
 
 from .test_undo_volumes import static_volume, volume_of
 
+SEEDS = int(os.environ.get("KIJABI_ACCIDENTS", 5))
 APPLY = "kubectl apply --server-side --field-manager=ci -f -"
 RBAC = "rbac.authorization.k8s.io/v1"
 KINDS = "configmaps secrets serviceaccounts services deployments statefulsets cronjobs roles rolebindings networkpolicies persistentvolumeclaims"
@@ -86,7 +87,9 @@ def cut_off(sh, command, writes):
                 undo.kill()
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("KIJABI_ACCIDENTS", 5))))
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(it, marks=pytest.mark.long) for it in range(2, SEEDS))]
+)
 def test_after_an_accident_and_its_undo_all_is_as_before(hollow, sh, seed):
     api, chance = hollow, random.Random(seed)
     (boats,) = crds.install(api, crds.definition(api, f"Barge{seed}"))

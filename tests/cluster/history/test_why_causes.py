@@ -36,6 +36,7 @@ def test_a_healthy_cluster_gets_no_complaint(hollow, sh):
     has(sh.fails("kijabi why -n nowhere"), "found no namespace/nowhere")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("accident", "cause", "change"),
     [
@@ -67,6 +68,11 @@ def test_an_ingress_names_the_change_behind_it_and_the_advice_helps(hollow, sh, 
     says(sh, "ingress/web", "leads to ready pods")
 
 
+def test_the_end_of_health_is_dated(hollow, sh):
+    Scene(hollow, sh).serve().kubectl("label deploy/web harmless=yes").kubectl("set selector svc/web app=wbe")
+    assert "harmless" not in says(sh, "svc/web", "no fault until", "last changed by", "web → wbe")
+
+
 def test_one_entry_for_each_cause(hollow, sh):
     scene, volumes = Scene(hollow, sh), [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
     scene.deploy(replicas=3, volumes=volumes).deploy(name="cart", volumes=volumes).expose().ingress()
@@ -88,6 +94,7 @@ def test_a_lost_node_is_not_blamed_on_an_edit(hollow, sh):
     eventually(lambda: list(causes(sh).values()) == [["deployment/cart", "deployment/web"]])
 
 
+@pytest.mark.long
 def test_a_budget_and_a_webhook_with_advice_that_helps(hollow, sh):
     scene = Scene(hollow, sh).serve().budget(minAvailable=1)
     node = wait_pods(hollow, "web", 1)[0]["spec"]["nodeName"]

@@ -215,11 +215,11 @@ pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 } }
                 @let (cpu, memory) = amounts(&machine.allocatable);
                 td.number {
-                    @if let Some((used, _)) = usage.get(&[node]) { meter value=(used) max=(cpu) {} " " (used) "m of " }
+                    @if let Some((used, _)) = usage.get(&[node]) { meter value=(used) max=(cpu) high=(cpu - cpu / 10) {} " " (used) "m of " }
                     (machine.allocatable.text("cpu"))
                 }
                 td.number {
-                    @if let Some((_, used)) = usage.get(&[node]) { meter value=(used) max=(memory) {} " " (size(used)) " of " }
+                    @if let Some((_, used)) = usage.get(&[node]) { meter value=(used) max=(memory) high=(memory - memory / 10) {} " " (size(used)) " of " }
                     (size(memory))
                 }
                 td { (machine.version) }

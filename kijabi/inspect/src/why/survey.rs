@@ -105,6 +105,7 @@ impl Survey {
                 items.map(|it| (resource.target(meta(it, "namespace"), meta(it, "name")), it)),
             );
         }
+        survey.bound(&mut subjects);
         let answers = stream::iter(&subjects)
             .map(|(target, object)| examine(&listed, catalog, target, object));
         let answers: Vec<Answer> = answers.buffered(limits::EXAMINED_AT_ONCE).collect().await;
@@ -184,6 +185,19 @@ impl Survey {
         self.is_open = !unread.is_empty();
         self.note("not examined, as they cannot be listed", &unread);
         Ok(snapshot)
+    }
+
+    /// Leaves out the pods that are too many, and names them.
+    fn bound(&mut self, subjects: &mut Vec<(Target, &Value)>) {
+        let (mut pods, mut left) = (0, Vec::new());
+        subjects.retain(|(target, _)| {
+            pods += usize::from(target.is("pods"));
+            let is_kept = pods <= limits::LONE_PODS || !target.is("pods");
+            left.extend((!is_kept).then(|| self.label(target)));
+            is_kept
+        });
+        self.is_open |= !left.is_empty();
+        self.note("also not ready, but too many to examine", &left);
     }
 
     fn note(&mut self, text: &str, names: &[String]) {
