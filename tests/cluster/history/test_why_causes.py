@@ -1,13 +1,16 @@
 """`kijabi why` along a path, back in time, and for all objects at once."""
 
+import base64
+import json
 import os
 import time
 
 import pytest
+import requests
 
 from harness import eventually, pod
-from harness.bulk import Connections
 from harness.commands import Shell, editor, follow, has, moment, says
+from harness.servers import cpu_seconds
 from harness.workloads import NOWHERE, wait_pods
 
 from .scene import Scene
@@ -118,27 +121,39 @@ def test_a_budget_and_a_webhook_with_advice_that_helps(hollow, sh):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_many_pods(servers, tmp_path):
-    """`-rP` prints the time. No controller runs, so the test writes each status."""
-    count = int(os.environ.get("KIJABI_WHY_PODS", 10_000))
-    api = servers.apiserver("--disable-admission-plugins=ServiceAccount").within("default")
-    sh, ready = Shell(api.kubeconfig, tmp_path), [{"type": "Ready", "status": "True"}]
-    apps, scene = [f"app{index}" for index in range(count // 100)], Scene(api, sh)
-    for app in apps:
-        scene.deploy(name=app, replicas=100).make(
-            "services", app, spec={"selector": {"app": app}, "ports": [{"port": 80}]}
-        )
-        counts = dict.fromkeys(["replicas", "readyReplicas", "updatedReplicas"], 100)
-        api.deployments.patch(f"{app}/status", {"status": {"observedGeneration": 1, **counts}})
-    pods = [pod(f"{app}-{index}", metadata={"labels": {"app": app}}) for app in apps for index in range(100)]
-    with Connections(api) as connections:
-        connections.send(("POST", api.pods.path(), it) for it in pods)
-        status = {"status": {"phase": "Running", "conditions": ready}}
-        connections.send(
-            ("PUT", api.pods.path(it["metadata"]["name"] + "/status"), it | status) for it in pods
-        )
-    scene.expose("typo")
-    began, used = time.monotonic(), os.times().children_user
-    assert list(causes(sh, "-A").values()) == [["service/web"]]
-    print(
-        f"{count} pods: {time.monotonic() - began:.2f} s, {os.times().children_user - used:.2f} s of its own CPU"
+    """`-rP` prints the times. No controller runs: copies of one application go straight into the store."""
+    count, store = int(os.environ.get("KIJABI_WHY_PODS", 10_000)), servers.store()
+    api = servers.apiserver("--disable-admission-plugins=ServiceAccount", store=store).within("default")
+    sh, spec = Shell(api.kubeconfig, tmp_path), {"selector": {"app": "shop-x"}, "clusterIP": "None"}
+    Scene(api, sh).deploy(name="shop-x", replicas=100).make("services", "shop-x", spec=spec).expose("typo")
+    counts = dict.fromkeys(["replicas", "readyReplicas", "updatedReplicas"], 100) | {"observedGeneration": 1}
+    deployment, service = (
+        api.deployments.patch("shop-x/status", {"status": counts}),
+        api.services.get("shop-x"),
     )
+    api.pods.create(pod("shop-x-pod", metadata={"labels": {"app": "shop-x"}}))
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    model = api.pods.patch("shop-x-pod/status", {"status": status})
+
+    def put(prefix, item, app, index=0):
+        texts = {"key": f"/registry/{prefix}/default/{item['metadata']['name']}", "value": json.dumps(item)}
+        texts = {
+            key: it.replace("x-pod", f"x-{index}").replace("shop-x", f"shop-{app}")
+            for key, it in texts.items()
+        }
+        return {"request_put": {key: base64.b64encode(it.encode()).decode() for key, it in texts.items()}}
+
+    with requests.Session() as http:
+        http.trust_env = False
+        for app in range(count // 100):
+            puts = [put("deployments", deployment, app), put("services/specs", service, app)]
+            puts += [put("pods", model, app, index) for index in range(100)]
+            http.post(f"{next(iter(store))}/v3/kv/txn", json={"success": puts}).raise_for_status()
+    eventually(lambda: api.get("/api/v1/pods", limit=1)["metadata"]["remainingItemCount"] == count)
+    for command, words in [("kijabi why -A", "has 1 fault"), ("kubectl get pods -A", "shop-0-99")]:
+        began, own, server = time.monotonic(), sum(os.times()[2:4]), cpu_seconds(api.process.pid)
+        has(sh(command), words)
+        own, server = sum(os.times()[2:4]) - own, cpu_seconds(api.process.pid) - server
+        print(
+            f"{count} pods, {command}: {time.monotonic() - began:.1f} s; CPU {own:.1f} s, server {server:.1f} s"
+        )
