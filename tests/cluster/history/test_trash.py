@@ -122,8 +122,7 @@ def test_a_volume_comes_back_and_is_never_replaced_by_an_empty_one_unasked(api, 
     volume = volume_of(api)
     trash = Path(api.persistentvolumes.get(volume)["spec"]["local"]["path"]).with_name(".trash")
     api.exec("db-0", "echo orders >/data/table")
-    api.namespaces.delete(api.namespace)
-    api.namespaces.wait_gone(api.namespace)
+    sh(f"kubectl delete namespace {api.namespace}")
     has(sh(f"kijabi undo -n {api.namespace} -y"), f"{volume} back from the trash")
     wait_pods(api, "db", 1)
     assert api.exec("db-0", "cat /data/table") == "orders\n"
