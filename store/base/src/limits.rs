@@ -97,7 +97,7 @@ pub const LOG_CACHE_APPLIED_SHARE: usize = 16;
 /// Size of one file of the Raft log.
 pub const LOG_SEGMENT_BYTES: u64 = 64 << 20;
 /// Largest frame of the Raft log; a longer length in a file is corruption.
-pub const LOG_FRAME_BYTES_MAX: usize = 64 << 20;
+pub const LOG_FRAME_BYTES_MAX: usize = 256 << 20;
 /// Bytes that the log's writer puts in one write and one sync.
 pub const LOG_WRITE_BATCH_BYTES_MAX: usize = 4 << 20;
 /// Raft entries between two snapshots of the state (`--snapshot-count` is etcd's name for it).

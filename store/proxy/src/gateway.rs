@@ -46,9 +46,8 @@ pub(crate) async fn run(
         flags.endpoints.iter().map(|endpoint| without_scheme(endpoint).to_owned()).collect();
     let listen = &flags.listen_addr;
     refuse_loops(listen, &endpoints).await?;
-    let listener = TcpListener::bind(everywhere(listen)).await;
-    let listener = listener.with_context(|| format!("listen tcp {listen}"))?;
-    let address = listener.local_addr()?;
+    let bound = kijabi_server::front::bind_tcp(listen).await;
+    let (listener, address) = bound.with_context(|| format!("listen tcp {listen}"))?;
     tracing::info!(%address, endpoints = endpoints.join(","), "ready to proxy client requests");
     ready();
     let all = endpoints

@@ -1,4 +1,4 @@
-//! Compaction that nobody asks for: by age, or by the number of revisions kept.
+//! Compaction that nobody asks for: by age, by the number of revisions kept, or near the quota.
 //!
 //! Owns: etcd's rules for when and up to which revision. Must not know: how a compaction is carried
 //! out. A newcomer's trap: every member takes samples all the time, but only the leader compacts;
@@ -19,6 +19,8 @@ use crate::store::Store;
 
 /// Between two looks when revisions are counted.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Between two looks at the size while the store is written to.
+const QUOTA_INTERVAL: Duration = Duration::from_millis(50);
 /// A longer period is still compacted this often.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
 /// Samples taken in one period.
@@ -127,6 +129,58 @@ impl Schedule {
 
 /// Compacts as configured, while this member leads.
 pub(crate) async fn run(store: Store) {
+    tokio::join!(near_quota(&store), by_schedule(&store));
+}
+
+/// `--compact-near-quota`: makes room from 80% of the quota on.
+async fn near_quota(store: &Store) {
+    let quota = store.config().quota_bytes;
+    if quota == 0 || !store.config().compact_near_quota {
+        return;
+    }
+    let size = || store.machine().read().live_bytes();
+    let (mut applied, mut left) = (store.watch_applied(), 0);
+    while applied.changed().await.is_ok() {
+        tokio::time::sleep(QUOTA_INTERVAL).await;
+        if !store.is_leader() {
+            continue;
+        }
+        // Where current values fill most of the quota, compacting after each write would gain little.
+        left = size().min(left);
+        let is_full =
+            store.machine().read().alarms().iter().any(|it| it.alarm() == pb::AlarmType::Nospace);
+        if is_full || size() >= (quota / 5 * 4).max(left.midpoint(quota)) {
+            match shrink_to(store, quota / 2).await {
+                Ok(()) => left = size(),
+                Err(error) => tracing::warn!(%error, "cannot compact near the quota"),
+            }
+        }
+    }
+}
+
+/// Drops the older half of the history, again and again, until the database is small enough.
+async fn shrink_to(store: &Store, bytes: u64) -> Result<(), Error> {
+    let newest = store.machine().read().revision();
+    loop {
+        let compacted = store.machine().read().compacted_revision();
+        if compacted > 0 {
+            store.compaction_finished(compacted).await?;
+        }
+        let size = store.machine().read().live_bytes();
+        if size <= bytes || compacted >= newest {
+            return Ok(());
+        }
+        let revision = compacted.max(0).midpoint(newest + 1);
+        tracing::info!(revision, size, "compacting because the database is near its quota");
+        let request = pb::CompactionRequest { revision, physical: false };
+        match store.propose_own(Request::Compaction(request)).await {
+            Ok(_) | Err(Error::Machine(MachineError::Compacted)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn by_schedule(store: &Store) {
     let started = clock::now();
     let Some(mut schedule) = Schedule::of(store.config().auto_compaction, Duration::ZERO) else {
         return;

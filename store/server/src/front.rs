@@ -147,6 +147,13 @@ impl Connector {
     }
 }
 
+/// Binds `host:port` as Go does, where `0.0.0.0` takes IPv6 too. Returns the address with its port.
+pub async fn bind_tcp(
+    address: &str,
+) -> io::Result<(tokio::net::TcpListener, std::net::SocketAddr)> {
+    serve::bind_tcp(address, SocketOptions::default()).await
+}
+
 /// Puts etcd's words in the place of the transport's, in an answer that refuses a request.
 pub fn reworded(path: &str, response: Response<Body>) -> Response<Body> {
     serve::translate(path, response)

@@ -61,6 +61,8 @@ fn first_format() -> u32 {
 pub(crate) fn first_members(config: &Config) -> BTreeMap<u64, Peer> {
     let members = config.initial_members().into_iter().map(|(name, peer_urls)| {
         let id = member_id(&peer_urls, &config.initial_cluster_token);
+        // SRV records have no names, and the first entry must be the same on all members.
+        let name = if config.discovery_srv.is_empty() { name } else { String::new() };
         (id, Peer { name, peer_urls, learner: false })
     });
     members.collect()
@@ -89,11 +91,6 @@ pub(crate) fn of_first_member(config: &Config) -> Identity {
     let ids = members.values().map(|urls| member_id(urls, token));
     let own = members.get(&config.name).map_or(&[][..], Vec::as_slice);
     Identity { cluster_id: cluster_id(ids), member_id: member_id(own, token), joined: false }
-}
-
-/// The id of a cluster that etcd's tools restored as `cluster_id`, with data of this fingerprint.
-pub(crate) fn restored_cluster_id(cluster_id: u64, fingerprint: &str) -> u64 {
-    first_bytes_of_sha1(&[&cluster_id.to_be_bytes(), fingerprint.as_bytes()])
 }
 
 /// The id that etcd gives a member added at this time: the token is empty then.

@@ -119,7 +119,7 @@ impl Seen {
 
 /// The members in the newest `*.snap` file, with the index they are of.
 fn newest_snapshot(dir: &Path) -> Result<Option<(u64, BTreeSet<u64>)>, EtcdWalError> {
-    let Some((path, data)) = newest_snapshot_file(dir)? else { return Ok(None) };
+    let Some((path, data)) = newest_snapshot_file(dir, u64::MAX)? else { return Ok(None) };
     let broken = |_| EtcdWalError::Corrupt { path, offset: 0, what: "broken snapshot" };
     let metadata = Snapshot::decode(data).map_err(broken)?.metadata.unwrap_or_default();
     let members = metadata.conf_state.unwrap_or_default();
@@ -127,14 +127,21 @@ fn newest_snapshot(dir: &Path) -> Result<Option<(u64, BTreeSet<u64>)>, EtcdWalEr
     Ok(Some((metadata.index, all.into_iter().flatten().collect())))
 }
 
-/// The newest `*.snap` file with its verified content.
-pub(super) fn newest_snapshot_file(dir: &Path) -> Result<Option<(PathBuf, Bytes)>, EtcdWalError> {
+/// The newest `*.snap` file up to entry `index_max`, with its verified content.
+pub(super) fn newest_snapshot_file(
+    dir: &Path,
+    index_max: u64,
+) -> Result<Option<(PathBuf, Bytes)>, EtcdWalError> {
     let failed = |source| EtcdWalError::Io { path: dir.to_owned(), source };
     let mut newest = None;
     for entry in std::fs::read_dir(dir).map_err(failed)? {
         // Names are term and index, with leading zeros.
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
-        newest = newest.max(Some(name).filter(|name| name.strip_suffix(".snap").is_some()));
+        let parts = name.strip_suffix(".snap").and_then(|name| name.split_once('-'));
+        let index = parts.and_then(|(_, index)| u64::from_str_radix(index, 16).ok());
+        if index.is_some_and(|index| index <= index_max) {
+            newest = newest.max(Some(name));
+        }
     }
     let Some(name) = newest else { return Ok(None) };
     let path = dir.join(name);

@@ -1,11 +1,11 @@
 //! How far an etcd member's log has come, and what it holds besides v3 requests.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use kijabi_proto::etcdstorage::entry::Type;
-use kijabi_proto::etcdstorage::{ConfChange, Entry, HardState};
+use kijabi_proto::etcdstorage::{ConfChange, Entry, HardState, Metadata, Snapshot};
 use prost::Message as _;
 
 use super::membership::newest_snapshot_file;
@@ -29,11 +29,16 @@ pub struct Summary {
     pub term: u64,
     /// Where the log ends.
     pub last: Position,
-    /// The members that entries add or update, as JSON, oldest first.
-    pub members: Vec<Bytes>,
+    /// Whose log it is.
+    pub ids: Option<Metadata>,
+    /// The changes of membership, oldest first. etcd may have rejected some when it applied them.
+    pub changes: Vec<(Position, ConfChange)>,
     /// Whether keys were written through the v2 API. They may have been deleted since.
     pub has_v2_keys: bool,
     snapshot: Position,
+    commit: u64,
+    /// The first known entry of each term.
+    terms: Vec<Position>,
 }
 
 /// The start of a request of the v2 API.
@@ -68,7 +73,7 @@ impl Summary {
             })
         })?;
         // The v3 data does not depend on this file, so damage to it does not stop an import.
-        match newest_snapshot_file(snap_dir) {
+        match newest_snapshot_file(snap_dir, u64::MAX) {
             Ok(Some((_, data))) => {
                 let node = format!("\"Path\":\"{V2_KEYS}");
                 summary.has_v2_keys |= data.windows(node.len()).any(|it| it == node.as_bytes());
@@ -85,13 +90,51 @@ impl Summary {
         self.last.term == 1 && self.snapshot == self.last
     }
 
+    /// The last entry that the member knew to be committed.
+    pub fn committed(&self) -> Position {
+        let first = self.terms.iter().rfind(|first| first.index <= self.commit);
+        Position { term: first.map_or(0, |it| it.term), index: self.commit }
+    }
+
+    /// A leader's database that the member had accepted, but not yet moved into place.
+    pub fn received_database(&self, snap_dir: &Path) -> Option<PathBuf> {
+        let path = snap_dir.join(format!("{:016x}.snap.db", self.snapshot.index));
+        (self.snapshot.index <= self.commit && path.is_file()).then_some(path)
+    }
+
+    /// The newest committed Raft snapshot, encoded. The log has all entries after it.
+    pub fn raft_snapshot(&self, snap_dir: &Path) -> Result<Bytes, EtcdWalError> {
+        let (path, data) = newest_snapshot_file(snap_dir, self.commit)?.unwrap_or_default();
+        let broken = |_| EtcdWalError::Corrupt { path, offset: 0, what: "broken snapshot" };
+        let metadata = Snapshot::decode(data.clone()).map_err(broken)?.metadata;
+        let wanted = metadata.map_or(0, |it| it.index).saturating_add(1);
+        match self.terms.first() {
+            Some(first) if first.index > wanted => {
+                Err(EtcdWalError::Gap { wanted, found: first.index })
+            }
+            _ => Ok(data),
+        }
+    }
+
+    /// An entry that comes again replaces the one before and all after it.
+    fn end_at(&mut self, last: Position) {
+        if last.index <= self.last.index {
+            self.changes.retain(|(at, _)| at.index < last.index);
+            self.terms.retain(|first| first.index < last.index);
+        }
+        if self.terms.last().is_none_or(|first| first.term != last.term) {
+            self.terms.push(last);
+        }
+        self.last = last;
+    }
+
     fn note(&mut self, record: Record) -> Result<(), prost::DecodeError> {
         match record.kind {
             RecordType::Entry => {
                 let entry = Entry::decode(record.data)?;
-                self.last = Position { term: entry.term, index: entry.index };
+                self.end_at(Position { term: entry.term, index: entry.index });
                 if entry.r#type() == Type::ConfChange {
-                    self.members.push(ConfChange::decode(entry.data)?.context);
+                    self.changes.push((self.last, ConfChange::decode(entry.data)?));
                 } else if let Ok(V2Request { method, path }) = V2Request::decode(entry.data) {
                     self.has_v2_keys |=
                         matches!(method.as_str(), "PUT" | "POST") && path.starts_with(V2_KEYS);
@@ -104,13 +147,14 @@ impl Summary {
             RecordType::State => {
                 let state = HardState::decode(record.data)?;
                 self.term = self.term.max(state.term);
+                self.commit = state.commit;
                 // A leader's snapshot replaces the log, once its index is recorded as committed.
                 let Position { term, index } = self.snapshot;
                 if index <= state.commit && (index > self.last.index || term > self.last.term) {
-                    self.last = self.snapshot;
+                    self.end_at(self.snapshot);
                 }
             }
-            RecordType::Metadata => {}
+            RecordType::Metadata => self.ids = Some(Metadata::decode(record.data)?),
         }
         Ok(())
     }

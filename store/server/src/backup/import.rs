@@ -12,7 +12,7 @@ use kijabi_base::limits::IMPORT_BATCH_BYTES;
 use kijabi_disk::bbolt::VisitPair;
 use kijabi_disk::etcd_wal::{EtcdWal, Membership, Summary};
 use kijabi_disk::state::State;
-use kijabi_machine::exchange::{Bucket, ExchangeError, Taking};
+use kijabi_machine::exchange::{Bucket, ExchangeError, Taking, row_crc};
 use kijabi_machine::state::{StateBatch, StateOp};
 use rustix::fs::{FlockOperation, flock};
 
@@ -26,7 +26,7 @@ pub struct Source {
     /// The log of a member's data folder.
     wal: Option<(PathBuf, Summary)>,
     /// Keeps the member whose folder it is from starting.
-    _lock: Option<std::fs::File>,
+    lock: Option<std::fs::File>,
 }
 
 /// How to find it.
@@ -55,8 +55,12 @@ impl Import {
     pub fn open(&self) -> Result<Source, BackupError> {
         if !self.path.is_dir() {
             let file = SnapshotFile::open(&self.path, self.check)?;
-            return Ok(Source { file, wal: None, _lock: None });
+            return Ok(Source { file, wal: None, lock: None });
         }
+        self.open_member(false)
+    }
+
+    pub(super) fn open_member(&self, may_run: bool) -> Result<Source, BackupError> {
         let member = self.path.join("member");
         if member.join("identity").exists() {
             let what = format!("{} is a Kijabi member's directory already", self.path.display());
@@ -67,22 +71,26 @@ impl Import {
             return Err(BackupError::NoMember(self.path.clone()));
         }
         let lock = lock(&database)?;
-        let file = SnapshotFile::open(&database, HashCheck::Skipped)?;
+        if lock.is_none() && !may_run {
+            return Err(BackupError::Settings(format!(
+                "{} is in use: stop the member first, as etcd still runs on it",
+                database.display()
+            )));
+        }
         let wal = self.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         let summary = Summary::read(&member.join("snap"), &wal)?;
-        Ok(Source { file, wal: Some((wal, summary)), _lock: Some(lock) })
+        let database = summary.received_database(&member.join("snap")).unwrap_or(database);
+        let file = SnapshotFile::open(&database, HashCheck::Skipped)?;
+        Ok(Source { file, wal: Some((wal, summary)), lock })
     }
 }
 
-/// Takes the lock that etcd holds on its database as long as it runs.
-fn lock(database: &Path) -> Result<std::fs::File, BackupError> {
+/// Takes the lock that etcd holds on its database as long as it runs; `None` if it does.
+fn lock(database: &Path) -> Result<Option<std::fs::File>, BackupError> {
     let file = std::fs::File::open(database).map_err(BackupError::io(database))?;
     match flock(&file, FlockOperation::NonBlockingLockShared) {
-        Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(BackupError::Settings(format!(
-            "{} is in use: stop the member first, or import a snapshot of it",
-            database.display()
-        ))),
+        Ok(()) => Ok(Some(file)),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
         Err(error) => Err(BackupError::io(database)(error.into())),
     }
 }
@@ -98,6 +106,32 @@ impl Source {
     /// What the log of a data directory says; a snapshot file has none.
     pub(super) fn log(&self) -> Option<&Summary> {
         self.wal.as_ref().map(|(_, summary)| summary)
+    }
+
+    /// Whether etcd runs on it.
+    pub(crate) fn runs(&self) -> bool {
+        self.wal.is_some() && self.lock.is_none()
+    }
+
+    /// Checks that all rows can be imported, and that the log goes on where they end. Returns the
+    /// last entry that they hold and a checksum of the data.
+    pub(super) fn verify(&self) -> Result<(u64, u32), BackupError> {
+        let (mut taking, mut batch, mut crc) = (Taking::default(), StateBatch::default(), 0);
+        // A running etcd reuses pages faster than its keys can be read.
+        for bucket in self.file.buckets().filter(|it| !self.runs() || *it != Bucket::Key) {
+            self.file.try_scan(bucket, &mut |key, value| -> Result<(), ScanError> {
+                taking.row(bucket, key, value, &mut batch)?;
+                if !batch.ops.is_empty() {
+                    crc = row_crc(crc, key, value);
+                    batch.ops.clear();
+                }
+                Ok(())
+            })?;
+        }
+        if let Some((wal, _)) = &self.wal {
+            EtcdWal::open(wal, taking.consistent_index)?;
+        }
+        Ok((taking.consistent_index, row_crc(crc, &[], &taking.revision().to_le_bytes())))
     }
 
     /// Whose data directory it is.

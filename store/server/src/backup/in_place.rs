@@ -4,13 +4,8 @@
 //! only a log that is at least as up to date as its own, and the new cluster needs a majority that
 //! accepted the same data, because its id follows from the data.
 
-use std::collections::BTreeMap;
-
-use kijabi_disk::etcd_wal::Position;
-
 use super::{BackupError, HashCheck, Import, Source};
 use crate::config::Config;
-use crate::consensus::Peer;
 
 /// Opens and locks the etcd member in the data directory, if `source` may replace it.
 pub(super) fn admit(config: &Config, source: &Source) -> Result<Source, BackupError> {
@@ -44,25 +39,4 @@ pub(super) fn admit(config: &Config, source: &Source) -> Result<Source, BackupEr
         "the etcd member in {} is not replaced: {why}",
         dir.display()
     )))
-}
-
-/// What a start on one of `members` tells the operator to do.
-pub(super) fn steps(config: &Config, last: Position, members: &BTreeMap<u64, Peer>) -> String {
-    let mut cluster = Vec::new();
-    for peer in members.values() {
-        cluster.extend(peer.peer_urls.iter().map(|url| format!("{}={url}", peer.name)));
-    }
-    let wal_dirs = config.wal_dir.as_ref().map_or_else(String::new, |path| {
-        format!(" --source-wal-dir NEWEST_WAL --wal-dir {}", path.display())
-    });
-    format!(
-        "Its log ends at {last}. Stop all members first, then compare this line on each. Copy the data \
-         directory with the highest term, and among those the highest index, to every machine as NEWEST, \
-         and run here: kijabi import NEWEST --data-dir {}{wal_dirs} --name {} \
-         --initial-advertise-peer-urls {} --initial-cluster {}",
-        config.data_dir.display(),
-        config.name,
-        config.initial_advertise_peer_urls.join(","),
-        cluster.join(",")
-    )
 }

@@ -6,10 +6,12 @@
 //! tools, and the other way round; Raft's own state is never in it.
 
 mod client;
+pub(crate) mod etcd_members;
 mod export;
 mod import;
 mod in_place;
 mod offline;
+pub(crate) mod origin;
 mod replay;
 mod replay_auth;
 mod restore;

@@ -78,6 +78,8 @@ pub(super) struct Founders {
     pub(super) members: BTreeMap<u64, Peer>,
     /// The term of the first entry, equal on all members. Leaders' terms are higher.
     pub(super) term: u64,
+    /// The term that this member begins in, at least that one.
+    pub(super) vote_term: u64,
 }
 
 /// A higher term is damage, and would leave no room for elections.
@@ -153,7 +155,8 @@ impl NewMember {
         let _stopped = in_place::admit(&config, source)?;
         let _locked = DataDir::open(&self.data_dir)?;
         let founders = |state: &State, term| self.founders(config.clone(), state, term);
-        takeover::replace(&config, source, self.raise(), founders)
+        let made = takeover::stage(&config, source, self.raise(), founders)?;
+        takeover::swap(&config).map(|()| made)
     }
 
     fn make_in(&self, config: Config, source: &Source) -> Result<Restored, BackupError> {
@@ -186,7 +189,11 @@ impl NewMember {
         config.initial_cluster_token = format!("{}\n{fingerprint}", config.initial_cluster_token);
         let members = identity::first_members(&config);
         config.check_bootstrap().map_err(BackupError::Settings)?;
-        Ok(Founders { identity: identity::of_first_member(&config), members, term })
+        // Several members get the same id whenever this data is restored. Seconds pass faster than
+        // elections, so the term still never falls under that id.
+        let seconds = if members.len() > 1 { kijabi_base::clock::wall_ms() / 1000 } else { 0 };
+        let vote_term = term.max(seconds);
+        Ok(Founders { identity: identity::of_first_member(&config), members, term, vote_term })
     }
 }
 
@@ -206,7 +213,7 @@ pub(super) fn build(
         check_copy(&state, &filled, source)?;
     }
     let term = source.log().map_or(filled.taking.term, |log| log.last.term).max(1);
-    let Founders { identity, members, term } = founders(&state, term)?;
+    let Founders { identity, members, term, vote_term } = founders(&state, term)?;
     if term > TERM_MAX {
         let what = format!("{}: impossible Raft term {term}", source.path().display());
         return Err(BackupError::Settings(what));
@@ -217,7 +224,7 @@ pub(super) fn build(
     state.flush()?;
     drop(state);
     let wal = Wal::open(Arc::new(RealVfs), wal_dir, WalOptions::default())?;
-    seed::records(&wal, identity.member_id, term).map_err(BackupError::io(wal_dir))?;
+    seed::records(&wal, identity.member_id, term, vote_term).map_err(BackupError::io(wal_dir))?;
     wal.close();
     for dir in [staging.join("snap").as_path(), staging] {
         RealVfs.sync_dir(dir).map_err(BackupError::io(dir))?;
@@ -237,7 +244,7 @@ pub(super) fn build(
 ///
 /// Clients such as Patroni shun a cluster whose term falls under one id. A member alone need not
 /// agree with any other, so its id is new even if the same data is restored again.
-pub(super) fn fingerprint(
+fn fingerprint(
     state: &State,
     raise: Raise,
     term: u64,
@@ -290,6 +297,11 @@ fn plant(
     let revision = begin
         .plant(&mut machine, &mut batch)
         .ok_or_else(|| BackupError::Settings("--bump-revision is too large".into()))?;
+    let mut rows = machine.members();
+    for row in &mut rows {
+        row.is_learner = members.get(&row.id).is_some_and(|peer| peer.learner);
+    }
+    machine.set_members(&rows, &mut batch);
     let compacted = machine.compacted_revision();
     seed::rows(members, term, &mut batch).map_err(BackupError::io(state.path()))?;
     state.write(&batch)?;

@@ -36,13 +36,27 @@ pub(super) fn finish(mut draft: Draft) -> Result<Config, String> {
         return Err("--compact-hash-check-time must be >0 (set to 0s)".into());
     }
     tls(&mut draft)?;
-    sizes(&mut draft)?;
+    sizes(&mut draft);
     defaults(&mut draft);
+    discovery(&mut draft)?;
     if !draft.config.initial_cluster.is_empty() {
         bootstrap::parse(&draft.config.initial_cluster)
             .map_err(|why| format!("error setting up initial cluster: {why}"))?;
     }
     Ok(draft.config)
+}
+
+fn discovery(draft: &mut Draft) -> Result<(), String> {
+    let Config { discovery_srv, initial_cluster, data_dir, .. } = &draft.config;
+    if !discovery_srv.is_empty() && !["", DEFAULT_INITIAL_CLUSTER].contains(&&**initial_cluster) {
+        return Err("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"".into());
+    }
+    let Some(why) = draft.refused.take() else { return Ok(()) };
+    if !["member", "member.new"].iter().any(|name| data_dir.join(name).exists()) {
+        return Err(why);
+    }
+    draft.notice(Notice::warning(format!("{why}; a member with data needs none")));
+    Ok(())
 }
 
 /// An old flag and its successor.
@@ -303,11 +317,14 @@ fn files(files: &TlsFiles, urls: &[String], what: &'static str) -> Result<Vec<No
     Ok(notices)
 }
 
-// Differs from etcd: a request larger than the log can hold is refused at the start.
-fn sizes(draft: &mut Draft) -> Result<(), String> {
+// Differs from etcd: a request larger than the log can hold is refused whatever the flag says.
+fn sizes(draft: &mut Draft) {
     let (request, quota) = (draft.config.max_request_bytes, draft.config.quota_bytes);
     if request > REQUEST_BYTES_LIMIT {
-        return Err(format!("--max-request-bytes must be at most {REQUEST_BYTES_LIMIT}"));
+        draft.config.max_request_bytes = REQUEST_BYTES_LIMIT;
+        draft.notice(Notice::warning(format!(
+            "--max-request-bytes is lowered to {REQUEST_BYTES_LIMIT}"
+        )));
     }
     if request > REQUEST_BYTES_RECOMMENDED {
         draft.notice(
@@ -323,7 +340,6 @@ fn sizes(draft: &mut Draft) -> Result<(), String> {
                 .with("quota-maximum-size-bytes", QUOTA_BYTES_RECOMMENDED.to_string()),
         );
     }
-    Ok(())
 }
 
 /// What is derived from what was not given.

@@ -107,6 +107,9 @@ pub(super) fn store(draft: &mut Draft, name: &str, value: &str) -> Result<(), St
             )));
             return draft.config.feature_gates.set_one(gate, parse_bool(value)?);
         }
+        Some((Old::Ignored, _)) if name == "proxy" && value != "off" => {
+            return Err("there is no v2 proxy: use the gateway or grpc-proxy".into());
+        }
         Some((Old::Ignored, _)) => {
             draft.notice(Notice::warning(format!("--{name} has no effect")));
             return Ok(());
@@ -116,7 +119,9 @@ pub(super) fn store(draft: &mut Draft, name: &str, value: &str) -> Result<(), St
     let Some(flag) = table::find(stable) else { return Ok(()) };
     (flag.store)(draft, value)?;
     match flag.effect {
-        Effect::Refused(why) if value != flag.default => return Err(why.into()),
+        Effect::Refused(why) if value != flag.default => {
+            draft.refused = Some(format!("--{name} cannot be used: {why}"));
+        }
         Effect::Idle(why) if value != flag.default => {
             draft.notice(Notice::warning(format!("--{name} has no effect: {why}")));
         }

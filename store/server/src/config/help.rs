@@ -16,6 +16,12 @@ const USAGE: &str = "Usage:
   kijabi store [flags]
     Run a member of the store. Linked as `etcd`, the binary does the same.
 
+  kijabi store --dry-run [flags]
+    Say what stands in the way of taking over from the etcd member with these flags.
+
+  kijabi store local [flags]
+    Run a throwaway cluster on this machine and print its endpoints.
+
   kijabi store gateway start [flags]
     Run a proxy that passes TCP connections on to members.
 
@@ -63,7 +69,7 @@ fn remark(flag: &Flag) -> Option<String> {
     match flag.effect {
         Effect::Works => None,
         Effect::Idle(why) => Some(format!("Accepted without effect: {why}.")),
-        Effect::Refused(why) => Some(format!("Refused: {why}.")),
+        Effect::Refused(why) => Some(format!("Refused unless the member has data: {why}.")),
     }
 }
 

@@ -6,6 +6,8 @@
 
 mod bootstrap;
 mod check;
+pub(crate) mod discovery;
+pub(crate) mod dns;
 mod environment;
 mod file;
 mod flags;
@@ -68,6 +70,10 @@ pub struct Config {
     pub initial_cluster_existing: bool,
     /// What keeps clusters apart that were started alike (`--initial-cluster-token`).
     pub initial_cluster_token: String,
+    /// The domain whose SRV records name the first members. Empty = none.
+    pub discovery_srv: String,
+    /// A suffix of the service's name in those records.
+    pub discovery_srv_name: String,
     /// Extra URLs that answer `/metrics` and the health paths.
     pub listen_metrics_urls: Vec<String>,
     /// Time between a leader's heartbeats.
@@ -104,6 +110,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// When old revisions are compacted without being asked.
     pub auto_compaction: AutoCompaction,
+    /// Whether old revisions are also compacted when the database nears its quota.
+    pub compact_near_quota: bool,
     /// Certificates of the client listeners.
     pub client_tls: TlsFiles,
     /// Certificates of the peer listeners and of connections to other members.
@@ -163,6 +171,8 @@ impl Default for Config {
             initial_cluster: String::new(),
             initial_cluster_existing: false,
             initial_cluster_token: "etcd-cluster".into(),
+            discovery_srv: String::new(),
+            discovery_srv_name: String::new(),
             listen_metrics_urls: Vec::new(),
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
@@ -181,6 +191,7 @@ impl Default for Config {
             strict_reconfig_check: true,
             pre_vote: true,
             auto_compaction: AutoCompaction::Off,
+            compact_near_quota: false,
             client_tls: TlsFiles::default(),
             peer_tls: TlsFiles::default(),
             tls: TlsLimits::default(),

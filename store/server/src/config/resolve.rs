@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
+use kijabi_base::tasks;
+
 use super::Config;
 use super::values::host_port;
 
 /// How long etcd waits for a name, such as that of a pod that has just started.
-const NAME_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Scheme, host and port of a URL whose host etcd would resolve.
 fn parts(url: &str) -> Option<(&str, &str, &str)> {
@@ -70,7 +72,8 @@ pub(crate) async fn check_bootstrap(config: &Config) -> Result<(), String> {
         let own = config.initial_members().remove(&config.name).unwrap_or_default();
         await_names(&own, &config.initial_advertise_peer_urls).await?;
     }
-    config.check_bootstrap()
+    let config = config.clone();
+    tasks::blocking(move || config.check_bootstrap()).await.map_err(|error| error.to_string())?
 }
 
 /// Rewrites the URLs of `members` to the spelling that a running cluster has for them.
@@ -80,10 +83,10 @@ pub(crate) async fn respell(
 ) -> Result<(), String> {
     let given: Vec<String> = members.values().flatten().cloned().collect();
     await_names(&given, known).await?;
-    for url in members.values_mut().flatten() {
-        if let Some(theirs) = spelling(url, known) {
-            url.clone_from(theirs);
-        }
+    for url in members.values_mut().flatten().filter(|url| !known.contains(url)) {
+        let (ours, known) = (url.clone(), known.to_vec());
+        let theirs = tasks::blocking(move || spelling(&ours, &known).cloned().unwrap_or(ours));
+        *url = theirs.await.map_err(|error| error.to_string())?;
     }
     Ok(())
 }

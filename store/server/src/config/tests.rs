@@ -169,8 +169,8 @@ const WRONG: &[(&[&str], &str)] = &[
         "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:1 with HTTPS scheme",
     ),
     (
-        &["--discovery-srv=example.com"],
-        "invalid value \"example.com\" for flag -discovery-srv: the first members are named by --initial-cluster; there is no discovery service",
+        &["--discovery-token=secret"],
+        "--discovery-token cannot be used: the first members are named by --initial-cluster or --discovery-srv; there is no discovery service",
     ),
     (
         &["--initial-cluster=a"],
@@ -192,15 +192,14 @@ fn wrong_command_lines_are_one_clear_line() {
 /// A larger request could be written to the Raft log but not read back from it.
 #[test]
 fn requests_are_capped_at_half_of_what_a_log_frame_holds() {
-    let cap = 32 << 20;
+    let cap = 128 << 20;
     assert!(2 * cap <= limits::LOG_FRAME_BYTES_MAX);
     let accepted = run(&[&format!("--max-request-bytes={cap}")], &[]).unwrap();
     assert_eq!(accepted.max_request_bytes, cap);
     for beyond in [cap + 1, usize::MAX / 2] {
-        assert_eq!(
-            run(&[&format!("--max-request-bytes={beyond}")], &[]).unwrap_err(),
-            "--max-request-bytes must be at most 33554432"
-        );
+        let lowered = run(&[&format!("--max-request-bytes={beyond}")], &[]).unwrap();
+        assert_eq!(lowered.max_request_bytes, cap);
+        assert!(lowered.notices.iter().any(|it| it.message.ends_with("lowered to 134217728")));
     }
 }
 
@@ -324,7 +323,10 @@ fn a_file_has_etcds_keys_and_no_others() {
 #[test]
 fn values_are_taken_as_etcd_takes_them() {
     for (args, taken) in [
-        (&["--v2-deprecation=not-yet"][..], false),
+        (&["--v2-deprecation=not-yet"][..], true),
+        (&["--enable-v2", "--proxy", "off", "--logger=capnslog"], true),
+        (&["--proxy=on"], false),
+        (&["--discovery-srv=a", "--initial-cluster=a=http://a:1"], false),
         (&["--v2-deprecation=write-only-skip-check,gone"], true),
         (&["--advertise-client-urls=unix:///run/etcd.sock"], true),
         (&["--initial-advertise-peer-urls=unix://localhost:1"], true),

@@ -26,7 +26,8 @@ pub(crate) fn rows(
     batch: &mut StateBatch,
 ) -> io::Result<()> {
     let log_id = from_disk_id(first_entry(term));
-    let voters: BTreeSet<u64> = members.keys().copied().collect();
+    let voters: BTreeSet<u64> =
+        members.iter().filter(|(_, peer)| !peer.learner).map(|(id, _)| *id).collect();
     let membership = Membership::new(vec![voters], members.clone()).map_err(io::Error::other)?;
     let membership = StoredMembership::new(Some(log_id), membership);
     batch.put(Table::Meta, RAFT_APPLIED, encode(&log_id)?);
@@ -34,15 +35,15 @@ pub(crate) fn rows(
     Ok(())
 }
 
-/// The records that Raft finds in an empty log: a vote of the entry's term, so that nobody leads in
+/// The records that Raft finds in an empty log: a vote in `vote_term`, so that nobody leads in
 /// it again, and that the entry itself is not there any more. Durable when this returns.
-pub(crate) fn records(wal: &Wal, member_id: u64, term: u64) -> io::Result<()> {
+pub(crate) fn records(wal: &Wal, member_id: u64, term: u64, vote_term: u64) -> io::Result<()> {
     let (done, durable) = std::sync::mpsc::sync_channel(1);
     let answer = Box::new(move |result: Result<(), WalError>| {
         let _ = done.send(result);
     });
     let failed = |error: WalError| io::Error::other(error.to_string());
     wal.purge(first_entry(term)).map_err(failed)?;
-    wal.save_vote(encode(&Vote::new(term, member_id))?, Some(answer)).map_err(failed)?;
+    wal.save_vote(encode(&Vote::new(vote_term, member_id))?, Some(answer)).map_err(failed)?;
     durable.recv().map_err(io::Error::other)?.map_err(failed)
 }

@@ -16,6 +16,8 @@ use tracing_subscriber::registry::LookupSpan;
 /// The target of lines whose field `fields` holds their fields, because nobody knew them when the
 /// program was written.
 pub(super) const SETTINGS: &str = "kijabi_server::settings";
+/// The target of the last line of a process, which has a level that `tracing` lacks.
+pub(super) const FATAL: &str = "kijabi_server::fatal_line";
 
 /// How lines look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,7 @@ where
     ) -> fmt::Result {
         let metadata = event.metadata();
         let level = match *metadata.level() {
+            Level::ERROR if metadata.target() == FATAL => "fatal",
             Level::ERROR => "error",
             Level::WARN => "warn",
             Level::INFO => "info",

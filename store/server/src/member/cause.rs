@@ -7,7 +7,6 @@ use kijabi_disk::lock::DataDirError;
 
 use super::folder::FolderError;
 use crate::access::BadTokenOptions;
-use crate::backup::takeover::TakeoverError;
 use crate::cluster::departure;
 use crate::consensus::ConsensusError;
 use crate::error::Error;
@@ -15,6 +14,7 @@ use crate::fatal::MemberError;
 use crate::identity::IdentityError;
 use crate::ports::PortError;
 use crate::repair::FilesError;
+use crate::takeover::TakeoverError;
 
 /// Why a member did not start: one clear line, exit code 1.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +61,8 @@ pub(super) enum Cause {
     Takeover(#[from] TakeoverError),
     #[error(transparent)]
     Port(#[from] PortError),
+    #[error("error setting up initial cluster: {0}")]
+    Discovery(String),
     #[error("failed to mlock: {0}")]
     Memory(std::io::Error),
     #[error(transparent)]

@@ -118,7 +118,7 @@ pub(super) fn prepare(config: &Config) -> Result<(), Cause> {
     }
     match look(config)? {
         Found::Usual => Ok(()),
-        Found::Etcds => Ok(takeover::take_over(config)?),
+        Found::Etcds => Err(io::Error::other("etcd's data appeared during the start").into()),
         Found::TakenOver => {
             takeover::place(config)?;
             tracing::info!("took over the data of an etcd member, which a start before had begun");

@@ -65,6 +65,7 @@ impl Member {
 
     async fn start_here(config: Config) -> Result<Self, StartError> {
         let stop = Shutdown::new();
+        let config = crate::config::discovery::complete(config).await.map_err(Cause::Discovery)?;
         let running = start_or_repair(&config, None, &stop).await?;
         let store = Arc::new(Mutex::new(Some(running.store().clone())));
         let (end, ended) = watch::channel(None);

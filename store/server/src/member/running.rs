@@ -71,7 +71,7 @@ impl Running {
     /// Returns once the member serves, or when `cancel` ends its wait for a leader.
     pub(super) async fn start(config: Config, cancel: &Shutdown) -> Result<Self, Cause> {
         folder::restore_identity(&config)?;
-        folder::look(&config)?;
+        crate::takeover::run(&config, folder::look(&config)? == folder::Found::Etcds).await?;
         let data = DataDir::open(&config.data_dir)?;
         raise_descriptor_limit();
         if config.memory_lock {
@@ -246,6 +246,10 @@ async fn announce(store: &Store, config: &Config, client_urls: &[String]) -> Res
         }
     }
     lines::published(&attributes, store.header(0).cluster_id, config.request_timeout());
+    let members = store.machine().read().members();
+    for peer in members.iter().filter(|it| store.route().activity().since(it.id).is_some()) {
+        lines::peer_streaming(store.member_id(), peer.id);
+    }
     await_vote(store).await;
     Ok(())
 }

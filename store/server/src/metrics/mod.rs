@@ -9,6 +9,7 @@ pub(crate) mod lease;
 pub(crate) mod mvcc;
 pub(crate) mod peers;
 pub(crate) mod rpc;
+pub(crate) mod send_loop;
 #[cfg(test)]
 mod tests;
 
@@ -282,6 +283,7 @@ impl Metrics {
     /// What can be looked up when it is asked for.
     pub(crate) fn look(&self, machine: &Machine, tally: &Tally) {
         self.mvcc.look(machine, tally);
+        tally.send_loop.register(&self.registry);
         self.peers.know(machine);
         self.auth_revision.set(machine.auth().revision() as i64);
         self.alarms.reset();

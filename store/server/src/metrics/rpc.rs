@@ -14,7 +14,7 @@ use prometheus::{
 };
 use tonic::Code;
 
-use super::register;
+use super::{exponential, labelled_histogram, register};
 
 /// The codes in the order of their numbers, as grpc-go names them.
 const CODES: [&str; 17] = [
@@ -70,6 +70,7 @@ pub(crate) struct MethodMetrics {
     sent: IntCounter,
     handled: Handled,
     seconds: Option<Histogram>,
+    request: Option<RequestSeconds>,
     received_bytes: IntCounter,
     sent_bytes: IntCounter,
     streams: bool,
@@ -84,11 +85,41 @@ struct Handled {
     by_code: OnceLock<Vec<IntCounter>>,
 }
 
+/// An RPC's series of `etcd_server_request_duration_seconds`, made at its first failure or success.
+#[derive(Debug)]
+struct RequestSeconds {
+    family: HistogramVec,
+    kind: String,
+    by_success: [OnceLock<Histogram>; 2],
+}
+
+impl RequestSeconds {
+    // Differs from etcd: a transaction that only reads is a `Txn` too, not a `ReadonlyTxn`.
+    fn of(rpc: &Rpc, family: &HistogramVec) -> Option<Self> {
+        let kind = match rpc.method.as_str() {
+            "Compact" => "Compaction".to_owned(),
+            "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" | "Alarm" => {
+                rpc.method.clone()
+            }
+            method if rpc.service == "etcdserverpb.Auth" => {
+                format!("Auth{}", method.trim_start_matches("Auth"))
+            }
+            _ => return None,
+        };
+        Some(Self { family: family.clone(), kind, by_success: Default::default() })
+    }
+
+    fn observe(&self, is_success: bool, seconds: f64) {
+        let series = || self.family.with_label_values(&[&self.kind, &is_success.to_string()]);
+        self.by_success[usize::from(is_success)].get_or_init(series).observe(seconds);
+    }
+}
+
 /// A call that runs. If it is dropped before it has ended, its client has gone.
 #[derive(Debug)]
 pub(crate) struct Call {
     method: Arc<MethodMetrics>,
-    started: Option<Instant>,
+    started: Instant,
     ended: bool,
 }
 
@@ -122,6 +153,13 @@ impl RpcMetrics {
         );
         let sent_bytes =
             bytes("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.");
+        let requests = labelled_histogram(
+            registry,
+            "etcd_server_request_duration_seconds",
+            "How long requests take, by type.",
+            exponential(0.001, 2.0, 14),
+            &["type", "success"],
+        );
         let mut methods = HashMap::new();
         for rpc in rpcs {
             let labels = [rpc.kind(), rpc.service.as_str(), rpc.method.as_str()];
@@ -135,6 +173,7 @@ impl RpcMetrics {
                     by_code: OnceLock::new(),
                 },
                 seconds: seconds.as_ref().map(|seconds| seconds.with_label_values(&labels)),
+                request: RequestSeconds::of(rpc, &requests),
                 received_bytes: received_bytes.clone(),
                 sent_bytes: sent_bytes.clone(),
                 streams: rpc.client_streaming || rpc.server_streaming,
@@ -162,8 +201,7 @@ impl RpcMetrics {
         let method = Arc::clone(self.methods.get(path)?);
         method.started.inc();
         self.count_client(client_version.unwrap_or(UNKNOWN_VERSION), method.streams);
-        let started = method.seconds.is_some().then(clock::now);
-        Some(Call { method, started, ended: false })
+        Some(Call { method, started: clock::now(), ended: false })
     }
 
     fn count_client(&self, version: &str, streams: bool) {
@@ -238,8 +276,12 @@ impl Call {
         if let Some(handled) = self.method.handled.by_code().get(code as usize) {
             handled.inc();
         }
-        if let (Some(seconds), Some(started)) = (&self.method.seconds, self.started) {
-            seconds.observe(started.elapsed().as_secs_f64());
+        let took = self.started.elapsed().as_secs_f64();
+        if let Some(seconds) = &self.method.seconds {
+            seconds.observe(took);
+        }
+        if let Some(request) = &self.method.request {
+            request.observe(code == Code::Ok, took);
         }
     }
 }

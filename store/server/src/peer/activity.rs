@@ -134,6 +134,9 @@ impl Activity {
         if is(Refusal::NotAMember) {
             self.disowned.store(true, Ordering::Relaxed);
         }
+        if is(Refusal::OtherCluster) {
+            lines::cluster_mismatch(member_id);
+        }
         let is_other = is(Refusal::OtherTarget)
             || is(Refusal::OtherCluster)
             || status.code() == Code::Unimplemented;

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use tower::Service as _;
 
 use super::counted::{self, Received, Sent};
-use super::{refusal, txns, unary};
+use super::{reflection, refusal, txns, unary};
 use crate::cluster::Cluster;
 use crate::consensus::Applier;
 use crate::drivers::DatabaseSize;
@@ -210,6 +210,10 @@ impl Grpc {
             "v3lockpb.Lock" => self.lock.clone().call(request).await,
             "v3electionpb.Election" => self.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.health.clone().call(request).await,
+            "grpc.reflection.v1.ServerReflection" => reflection::V1.clone().call(request).await,
+            "grpc.reflection.v1alpha.ServerReflection" => {
+                reflection::V1_ALPHA.clone().call(request).await
+            }
             unknown => return unimplemented(unknown),
         };
         let answered = service::complete(answered.unwrap_or_else(|never| match never {}));

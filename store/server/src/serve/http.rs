@@ -11,6 +11,7 @@ use tonic::body::Body;
 
 use super::health::{Health, Probe};
 use super::page::{TEXT, method_not_allowed, not_found, respond};
+use crate::backup::origin::{self, Origin, Report};
 use crate::config::ETCD_VERSION;
 use crate::metrics::Metrics;
 use crate::service::cluster::member_list;
@@ -23,6 +24,14 @@ pub(crate) struct Endpoints {
     metrics: Arc<Metrics>,
     health: Health,
     tally: Arc<Tally>,
+}
+
+/// For a member that still has etcd's files.
+fn origin_body(store: &Store) -> String {
+    let members = store.machine().read().members();
+    let members = members.iter().map(|it| (it.id, !it.client_urls.is_empty())).collect();
+    let origin = Origin::load(&store.config().data_dir);
+    serde_json::json!(Report::Running { origin, members }).to_string()
 }
 
 // === impl Endpoints ===
@@ -74,6 +83,7 @@ impl Endpoints {
         let body = match uri.path() {
             "/version" => version_body(&self.store),
             "/members" => members_body(&self.store),
+            origin::PATH => origin_body(&self.store),
             _ => return not_found(),
         };
         let mut response = if method == Method::GET {

@@ -70,7 +70,8 @@ pub(crate) async fn bind(
     let socket = if scheme.starts_with("unix") {
         bind_unix(address).map_err(|error| refused("unix", address, &error))
     } else {
-        bind_tcp(address, options).await.map_err(|error| refused("tcp", address, &error))
+        let bound = bind_tcp(address, options).await.map(|(it, at)| Listening::Tcp(it, at));
+        bound.map_err(|error| refused("tcp", address, &error))
     };
     let mut bound = Bound { socket: socket?, tls: None, plain: false };
     bound.allow(url, tls)?;
@@ -88,7 +89,10 @@ fn refused(network: &'static str, address: &str, error: &io::Error) -> ListenErr
     ListenError { network, address: address.to_owned(), why }
 }
 
-async fn bind_tcp(address: &str, options: SocketOptions) -> io::Result<Listening> {
+pub(crate) async fn bind_tcp(
+    address: &str,
+    options: SocketOptions,
+) -> io::Result<(TcpListener, SocketAddr)> {
     // Go listens everywhere if no host is said.
     let everywhere = format!("0.0.0.0{address}");
     let address = if address.starts_with(':') { everywhere.as_str() } else { address };
@@ -105,7 +109,7 @@ async fn bind_tcp(address: &str, options: SocketOptions) -> io::Result<Listening
     let listener = socket.listen(BACKLOG)?;
     let mut bound = *address;
     bound.set_port(listener.local_addr()?.port());
-    Ok(Listening::Tcp(listener, bound))
+    Ok((listener, bound))
 }
 
 /// A socket and what to bind it to. As in Go, `0.0.0.0` and `[::]` both take both families, if the

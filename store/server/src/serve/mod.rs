@@ -17,6 +17,7 @@ mod http;
 mod listener;
 pub(crate) mod offered;
 pub mod page;
+mod reflection;
 mod refusal;
 mod stream_body;
 mod tls;
@@ -27,7 +28,7 @@ pub(crate) use clients::Clients;
 pub(crate) use connection::Connection;
 pub(crate) use grpc::Grpc;
 pub(crate) use http::Endpoints;
-pub(crate) use listener::{Bound, ListenError, bind, is_secure};
+pub(crate) use listener::{Bound, ListenError, bind, bind_tcp, is_secure};
 pub(crate) use refusal::{reword, translate};
 #[allow(unused_imports, reason = "for authentication")]
 pub(crate) use tls::PeerIdentity;

@@ -121,6 +121,7 @@ impl Session {
 
     /// Carries out a client's request.
     pub(super) fn handle(&mut self, caller: &Result<Caller, Error>, request: WatchRequest) {
+        let _timer = self.source.hub.tally().send_loop.control.start_timer();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(caller, &request),
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id),
@@ -244,7 +245,7 @@ impl Session {
         chosen: impl Fn(&Watcher) -> bool,
     ) {
         let Self { source, watchers, any_behind, outbox, share, .. } = self;
-        let mut delivered = 0;
+        let (mut delivered, begun) = (0, kijabi_base::clock::now());
         for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| chosen(watcher)) {
             let bytes_max = if watcher.fragment { source.fragment_bytes } else { usize::MAX };
             let mut send = |revision, events: Vec<Part>| {
@@ -279,6 +280,7 @@ impl Session {
             watcher.next = watcher.next.max(upto + 1);
         }
         share.delivered(delivered);
+        source.hub.tally().send_loop.delivered(delivered, begun);
     }
 
     // === progress ===
@@ -297,6 +299,7 @@ impl Session {
 
     /// Tells progress to the watches that want it and were sent nothing since the last tick.
     pub(super) fn progress_tick(&mut self) {
+        let _timer = self.source.hub.tally().send_loop.progress.start_timer();
         if !self.pick_up() {
             return;
         }

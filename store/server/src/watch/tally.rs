@@ -14,6 +14,7 @@ pub(crate) struct Tally {
     behind: AtomicI64,
     previous: AtomicI64,
     events: AtomicU64,
+    pub(crate) send_loop: crate::metrics::send_loop::SendLoop,
 }
 
 /// What one stream adds.

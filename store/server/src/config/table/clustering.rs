@@ -25,10 +25,12 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("auto-compaction-mode", "periodic",
         "Unit of the retention: 'periodic' for a duration (5m; hours without a unit), 'revision' for revisions.", FlagType::Text,
         |d, v| set(&mut d.compaction_mode, v.to_owned())),
+    flag("compact-near-quota", "false",
+        "Compact the oldest revisions when the database reaches 80% of its quota (not in etcd).", FlagType::Bool,
+        |d, v| set(&mut d.config.compact_near_quota, parse_bool(v)?)),
 ];
 
-const NO_DISCOVERY: &str =
-    "the first members are named by --initial-cluster; there is no discovery service";
+const NO_DISCOVERY: &str = "the first members are named by --initial-cluster or --discovery-srv; there is no discovery service";
 
 #[rustfmt::skip]
 pub(super) const DISCOVERY: &[Flag] = &[
@@ -56,15 +58,12 @@ pub(super) const DISCOVERY: &[Flag] = &[
     flag("discovery-user", "", "User at the discovery service.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-password", "", "The user's password.", FlagType::Text, |_, _| Ok(())).refused(NO_DISCOVERY),
     flag("discovery-fallback", "exit", "What to do if discovery fails.", FlagType::Text,
-        |_, v| match word(v, &["exit", "proxy"])?.as_str() {
-            "proxy" => Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".into()),
-            _ => Ok(()),
-        })
+        |_, v| only(word(v, &["exit", "proxy"])))
         .idle(NO_DISCOVERY),
     flag("discovery-proxy", "", "HTTP proxy to a discovery service of API v2.", FlagType::Text, |_, _| Ok(()))
         .refused(NO_DISCOVERY),
-    flag("discovery-srv", "", "Domain whose SRV records name the first members.", FlagType::Text, |_, _| Ok(()))
-        .refused(NO_DISCOVERY),
-    flag("discovery-srv-name", "", "Suffix of the service's name in those records.", FlagType::Text, |_, _| Ok(()))
-        .refused(NO_DISCOVERY),
+    flag("discovery-srv", "", "Domain whose SRV records name the first members.", FlagType::Text,
+        |d, v| set(&mut d.config.discovery_srv, v.to_owned())),
+    flag("discovery-srv-name", "", "Suffix of the service's name in those records.", FlagType::Text,
+        |d, v| set(&mut d.config.discovery_srv_name, v.to_owned())),
 ];

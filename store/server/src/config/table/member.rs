@@ -93,7 +93,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("v2-deprecation", "write-only", "Deprecation stage of etcd's API v2.", FlagType::Text,
         |_, v| {
             for stage in v.split(',') {
-                word(stage, &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"])
+                word(stage, &["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"])
                     .map_err(|why| format!("{why} \"{stage}\""))?;
             }
             Ok(())

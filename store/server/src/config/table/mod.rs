@@ -37,7 +37,7 @@ pub(super) enum Effect {
     Works,
     /// It is accepted with a warning that says why it has no effect.
     Idle(&'static str),
-    /// Another value than the default is an error that says why.
+    /// In etcd it counts only for a new member, and there it is an error that says why.
     Refused(&'static str),
 }
 
@@ -105,6 +105,8 @@ pub(super) struct Draft {
     /// The flags that were given, in whatever way, by their own names, old ones included.
     pub(super) given: BTreeSet<String>,
     pub(super) data_dir: Option<PathBuf>,
+    /// Why a new member cannot start with these flags.
+    pub(super) refused: Option<String>,
     pub(super) compaction_mode: String,
     pub(super) compaction_retention: String,
     pub(super) feature_gates: String,
@@ -124,6 +126,7 @@ impl Default for Draft {
             config,
             given: BTreeSet::new(),
             data_dir: None,
+            refused: None,
             compaction_mode: "periodic".into(),
             compaction_retention: "0".into(),
             feature_gates: String::new(),

@@ -21,9 +21,12 @@ pub(super) const ROTATION: &str =
 #[rustfmt::skip]
 pub(super) const LOGGING: &[Flag] = &[
     flag("logger", "zap", "The form of log lines: zap's.", FlagType::Text,
-        |_, v| match v {
+        |d, v| match v {
             "zap" => Ok(()),
-            "capnslog" => Err("--logger=capnslog is removed in v3.5".into()),
+            "capnslog" => {
+                d.notice(super::Notice::warning("--logger=capnslog has no effect"));
+                Ok(())
+            }
             _ => Err(format!("unknown logger option \"{v}\"")),
         }),
     flag("log-outputs", "default", "'stdout', 'stderr', or paths of files.", FlagType::Text,

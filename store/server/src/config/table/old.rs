@@ -1,4 +1,4 @@
-//! Flags of earlier versions that etcd 3.6 still takes.
+//! Flags of earlier versions of etcd, back to 3.4.
 //!
 //! Owns: which flag or feature gate took their place. A newcomer's trap: an old flag and its
 //! successor may not both be given.
@@ -39,6 +39,8 @@ pub(in crate::config) const OLD: &[(&str, &str)] = &[
     ("experimental-distributed-tracing-instance-id", "distributed-tracing-instance-id"),
     ("experimental-distributed-tracing-sampling-rate", "distributed-tracing-sampling-rate"),
     ("experimental-max-learners", "max-learners"),
+    ("experimental-backend-bbolt-freelist-type", "backend-bbolt-freelist-type"),
+    ("log-output", "log-outputs"),
 ];
 
 /// Flags that etcd has ignored for years; each may stand alone.
@@ -60,6 +62,22 @@ const IGNORED: &[&str] = &[
     "vv",
 ];
 
+/// Flags of etcd 3.4 and 3.5 for its v2 API and its former logger.
+// Differs from etcd: 3.6 refuses them. Here a member starts with the flags that it had.
+const REMOVED: &[(&str, FlagType)] = &[
+    ("debug", FlagType::Bool),
+    ("enable-v2", FlagType::Bool),
+    ("experimental-enable-v2v3", FlagType::Text),
+    ("log-package-levels", FlagType::Text),
+    ("next-cluster-version-compatible", FlagType::Bool),
+    ("proxy", FlagType::Text),
+    ("proxy-dial-timeout", FlagType::Text),
+    ("proxy-failure-wait", FlagType::Text),
+    ("proxy-read-timeout", FlagType::Text),
+    ("proxy-refresh-interval", FlagType::Text),
+    ("proxy-write-timeout", FlagType::Text),
+];
+
 /// What became of the flag of that name, and what its values look like.
 pub(in crate::config) fn old(name: &str) -> Option<(Old, FlagType)> {
     if let Some((_, new)) = OLD.iter().find(|(old, _)| *old == name) {
@@ -68,6 +86,9 @@ pub(in crate::config) fn old(name: &str) -> Option<(Old, FlagType)> {
     }
     if let Some((_, gate)) = gates::OLD_FLAGS.iter().find(|(old, _)| *old == name) {
         return Some((Old::Gate(gate), FlagType::Bool));
+    }
+    if let Some((_, kind)) = REMOVED.iter().find(|(old, _)| *old == name) {
+        return Some((Old::Ignored, *kind));
     }
     IGNORED.contains(&name).then_some((Old::Ignored, FlagType::Bool))
 }

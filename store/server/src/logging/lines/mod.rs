@@ -5,12 +5,13 @@
 //! these texts may be made better. Lines that etcd does not have are written where they belong.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kijabi_proto::command::MemberAttributes;
 use serde_json::json;
 
-use super::form::SETTINGS;
+use super::form::{FATAL, SETTINGS};
 use super::units::time;
 use crate::config::{AutoCompaction, Config, ETCD_VERSION};
 
@@ -160,6 +161,11 @@ pub fn signal(name: &str) {
     line!(info, "received signal; shutting down", "signal": name);
 }
 
+/// The process ends because the member cannot run.
+pub fn fatal(error: &str) {
+    tracing::error!(target: FATAL, error, "the member cannot run");
+}
+
 /// A member begins to stop, or has stopped.
 pub(crate) fn closing(config: &Config, is_done: bool) {
     let text = if is_done { "closed etcd server" } else { "closing etcd server" };
@@ -234,6 +240,27 @@ pub(crate) fn members(
 /// A member answers, from now on.
 pub(crate) fn peer_active(peer: u64) {
     line!(info, "peer became active", "peer-id": id(peer));
+}
+
+/// The cluster has accepted this member, which is connected to `peer`. Bitnami's start script takes
+/// the line as proof that the member was not removed.
+pub(crate) fn peer_streaming(member_id: u64, peer: u64) {
+    line!(info, "established TCP streaming connection with remote peer",
+        "local-member-id": id(member_id),
+        "remote-peer-id": id(peer),
+    );
+}
+
+/// A member of another cluster answers at a peer's URL. Logged once in ten seconds.
+pub(crate) fn cluster_mismatch(peer: u64) {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    let now = kijabi_base::clock::wall_ms() / 10_000;
+    if LAST.swap(now, Ordering::Relaxed) != now {
+        line!(warn, "request sent was ignored by remote peer due to cluster ID mismatch",
+            "remote-peer-id": id(peer),
+            "error": "cluster ID mismatch",
+        );
+    }
 }
 
 /// A member that answered does not any more.

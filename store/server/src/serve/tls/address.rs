@@ -40,7 +40,7 @@ pub(super) async fn check(names: &Names, remote: IpAddr) -> Result<(), String> {
             return Ok(());
         }
     }
-    let all = super::reverse::names(remote).await;
+    let all = crate::config::dns::names(remote).await;
     if all.iter().any(|name| names.hosts.iter().any(|host| covers(host, name))) {
         return Ok(());
     }

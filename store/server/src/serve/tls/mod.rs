@@ -14,7 +14,6 @@ mod names;
 mod own;
 mod refusal;
 mod reload;
-mod reverse;
 #[cfg(test)]
 mod tests;
 mod verify;

@@ -1,12 +1,10 @@
-//! All names of an address, from `/etc/hosts` or else from its PTR records, as Go finds them.
-//!
-//! The C library returns only the first, but a pod behind two Services has two.
+//! The DNS lookups that the C library lacks: SRV records, and all names of an address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
-use hickory_proto::rr::{RData, RecordType};
+use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
@@ -15,16 +13,57 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVERS_MAX: usize = 3;
 const DATAGRAM_BYTES_MAX: usize = 4_096;
 
-/// The names of `address`; none if no server answers.
-pub(super) async fn names(address: IpAddr) -> Vec<String> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// The names of `address`, from `/etc/hosts` or else from its PTR records, as Go finds them. A pod
+/// behind two Services has two.
+pub(crate) async fn names(address: IpAddr) -> Vec<String> {
     let listed = words_after(&read("/etc/hosts"), |first| first.parse() == Ok(address));
     if !listed.is_empty() {
         return listed;
     }
+    let records = query(address.into(), RecordType::PTR).await.unwrap_or_default();
+    let names = records.iter().filter_map(|record| match record {
+        RData::PTR(name) => Some(name.0.to_ascii()),
+        _ => None,
+    });
+    names.collect()
+}
+
+/// The hosts and ports in the SRV records of `name`, or else of that name in a search domain.
+pub(super) async fn services(name: &str) -> Result<Vec<(String, u16)>, String> {
+    let mut domains = words_after(&read("/etc/resolv.conf"), |first| first == "search");
+    domains.retain(|domain| domain != "." && !name.ends_with('.'));
+    let mut result = Ok(Vec::new());
+    for full in [name.to_owned()].into_iter().chain(domains.iter().map(|it| format!("{name}.{it}")))
+    {
+        let mut asked = Name::from_ascii(&full).map_err(|error| format!("{full}: {error}"))?;
+        asked.set_fqdn(true);
+        let Some(records) = query(asked, RecordType::SRV).await else {
+            result = Err(format!("no name server answers for {full}"));
+            continue;
+        };
+        let targets = records.iter().filter_map(|record| match record {
+            RData::SRV(it) if !it.target.is_root() => {
+                Some((it.target.to_ascii().trim_end_matches('.').to_owned(), it.port))
+            }
+            _ => None,
+        });
+        let targets: Vec<_> = targets.collect();
+        if !targets.is_empty() {
+            return Ok(targets);
+        }
+    }
+    result
+}
+
+/// `None` if no server answers.
+async fn query(name: Name, kind: RecordType) -> Option<Vec<RData>> {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
-    question.add_query(Query::query(address.into(), RecordType::PTR));
+    question.add_query(Query::query(name, kind));
     let servers = words_after(&read("/etc/resolv.conf"), |first| first == "nameserver");
     for server in servers.iter().take(SERVERS_MAX) {
         let Ok(server) = server.parse() else { continue };
@@ -32,14 +71,10 @@ pub(super) async fn names(address: IpAddr) -> Vec<String> {
         if let Ok(Some(answer)) = tokio::time::timeout(SERVER_TIMEOUT, asking).await
             && matches!(answer.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
         {
-            let names = answer.answers.iter().filter_map(|record| match &record.data {
-                RData::PTR(name) => Some(name.0.to_ascii()),
-                _ => None,
-            });
-            return names.collect();
+            return Some(answer.answers.into_iter().map(|record| record.data).collect());
         }
     }
-    Vec::new()
+    None
 }
 
 /// The other words of the lines whose first word is wanted, without comments.

@@ -1,0 +1,52 @@
+//! The first members from DNS SRV records (`--discovery-srv`).
+
+use kijabi_base::{clock, tasks};
+
+use super::resolve::{NAME_TIMEOUT, RETRY_INTERVAL, spelling};
+use super::{Config, dns};
+
+/// Fills in `initial_cluster`. A member that has served, as Kijabi or etcd, knows the others.
+pub(crate) async fn complete(mut config: Config) -> Result<Config, String> {
+    let has = |file: &str| config.data_dir.join("member").join(file).exists();
+    if config.discovery_srv.is_empty() || has("peers") || has("snap/db") {
+        return Ok(config);
+    }
+    let deadline = clock::now() + NAME_TIMEOUT;
+    config.initial_cluster = loop {
+        match members(&config).await {
+            Ok(members) => break members,
+            Err(error) if clock::now() > deadline => return Err(error),
+            Err(error) => tracing::warn!(error, "failed to resolve during SRV discovery"),
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    };
+    tracing::info!(nodes = config.initial_cluster, "got bootstrap from DNS for etcd-server");
+    Ok(config)
+}
+
+// Differs from etcd: a target whose name does not resolve yet is a member all the same.
+async fn members(config: &Config) -> Result<String, String> {
+    let (domain, suffix) = (&config.discovery_srv, &config.discovery_srv_name);
+    let dash = if suffix.is_empty() { "" } else { "-" };
+    let (mut urls, mut failure) = (Vec::new(), String::new());
+    for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
+        match dns::services(&format!("_{service}{dash}{suffix}._tcp.{domain}")).await {
+            Ok(found) => {
+                urls.extend(found.iter().map(|(host, port)| format!("{scheme}://{host}:{port}")));
+            }
+            Err(error) => failure = format!(": {error}"),
+        }
+    }
+    let (name, own) = (config.name.clone(), config.initial_advertise_peer_urls.clone());
+    let naming = tasks::blocking(move || {
+        let (ours, others): (Vec<_>, Vec<_>) =
+            urls.iter().partition(|url| spelling(url, &own).is_some());
+        if ours.is_empty() {
+            return Err(format!("cannot find local etcd member {name:?} in SRV records{failure}"));
+        }
+        let ours = ours.iter().map(|url| format!("{name}={url}"));
+        let others = others.iter().map(|url| format!("{url}={url}"));
+        Ok(ours.chain(others).collect::<Vec<_>>().join(","))
+    });
+    naming.await.map_err(|error| error.to_string())?
+}

@@ -1,0 +1,109 @@
+//! Says what stands in the way of a takeover, also while etcd runs. Nothing is changed.
+
+use std::fmt;
+
+use futures::future::join_all;
+use kijabi_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
+use tower::BoxError;
+
+use super::election::{Answer, Step, View};
+use super::peers::{Client, listener_tls};
+use crate::access::Access;
+use crate::backup::takeover::EtcdMember;
+use crate::config::Config;
+use crate::serve::Side;
+
+/// The files of a running etcd may change under a reader.
+const READS_MAX: usize = 3;
+
+/// The findings of [`dry_run`], displayed one a line.
+#[derive(Debug, Default)]
+pub struct DryRun {
+    notes: Vec<String>,
+    problems: Vec<String>,
+}
+
+/// Examines the etcd member that `config` describes.
+pub async fn dry_run(config: &Config) -> DryRun {
+    let mut found = DryRun::default();
+    for notice in config.notices.iter().filter(|it| it.is_warning) {
+        let mut words = vec!["warning:", &notice.message];
+        words.extend(notice.fields.iter().map(|(_, value)| value.as_str()));
+        found.notes.push(words.join(" "));
+    }
+    let mut etcd = super::open(config, true).await;
+    for _ in 1..READS_MAX {
+        if etcd.is_err() {
+            etcd = super::open(config, true).await;
+        }
+    }
+    let results = match etcd {
+        Ok(etcd) => vec![found.files(config, &etcd), found.network(config, &etcd).await],
+        Err(error) => vec![Err(error)],
+    };
+    found.problems.extend(results.into_iter().filter_map(Result::err).map(|it| it.to_string()));
+    found.problems.extend(Access::new(config).err().map(|it| it.to_string()));
+    found
+}
+
+impl DryRun {
+    /// Whether nothing that was examined stands in the way.
+    pub fn is_clear(&self) -> bool {
+        self.problems.is_empty()
+    }
+
+    fn files(&mut self, config: &Config, etcd: &EtcdMember) -> Result<(), BoxError> {
+        let (log, dir) = (&etcd.log, &config.data_dir);
+        self.notes.push(format!(
+            "member {:x} of cluster {:x}: its log ends at term {}, index {}",
+            log.member_id, log.lineage.cluster_id, log.last.0, log.last.1
+        ));
+        if etcd.source.runs() {
+            self.notes.push("etcd runs here, so its keys were not checked for damage".into());
+        }
+        if etcd.has_v2_keys {
+            self.problems.push("keys were written through the v2 API, which is not served".into());
+        }
+        let disk = rustix::fs::statvfs(dir)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize) >> 20;
+        let needed = (etcd.source.path().metadata()?.len() + SNAPSHOT_DISK_RESERVE_BYTES) >> 20;
+        if free < needed {
+            self.problems.push(format!("the disk has {free} MiB free, but needs {needed}"));
+        }
+        let writable = rustix::fs::access(dir, rustix::fs::Access::WRITE_OK);
+        Ok(writable.map_err(|error| format!("cannot write to {}: {error}", dir.display()))?)
+    }
+
+    async fn network(&mut self, config: &Config, etcd: &EtcdMember) -> Result<(), BoxError> {
+        listener_tls(config, Side::Client, &config.listen_client_urls)?;
+        listener_tls(config, Side::Peer, &config.listen_peer_urls)?;
+        let (client, own) = (Client::new(config)?, &etcd.log);
+        let others = View { own, vote: None, answers: &Default::default() }.others();
+        let answers = join_all(others.values().map(|peer| client.ask(&peer.peer_urls))).await;
+        for (id, answer) in others.into_keys().zip(answers) {
+            let view = View { own, vote: None, answers: &[(id, answer.clone())].into() };
+            let name = view.name(id);
+            match (answer, view.step(false)) {
+                (Answer::Etcd, _) => self.notes.push(format!("{name} runs etcd")),
+                (Answer::Silent(why), _) => {
+                    // Once etcd is stopped everywhere, silence is as it should be.
+                    let list =
+                        if etcd.source.runs() { &mut self.problems } else { &mut self.notes };
+                    list.push(format!("{name} does not answer: {why}"));
+                }
+                (_, Step::Refuse(why)) => self.problems.push(why),
+                (_, Step::Wait(why)) if view.obstacle().is_some() => self.problems.push(why),
+                _ => self.notes.push(format!("{name} runs Kijabi")),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for DryRun {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;
+        self.problems.iter().try_for_each(|problem| writeln!(out, "problem: {problem}"))?;
+        if self.is_clear() { writeln!(out, "found no problem on this member") } else { Ok(()) }
+    }
+}
