@@ -9,6 +9,8 @@ mod cli;
 mod container_image;
 mod demo;
 mod image;
+mod kv;
+mod local_store;
 mod member;
 mod migrate;
 mod run;
@@ -33,6 +35,9 @@ fn main() -> ExitCode {
     }
     if rest.starts_with(&["store".into(), "member".into()]) {
         return member::main(&rest[2..]);
+    }
+    if rest.starts_with(&["store".into(), "local".into()]) {
+        return local_store::main(&rest[2..]);
     }
     if rest.first().is_some_and(|first| first == "store") {
         return roles::store::main("kijabi store", &rest[1..]);

@@ -57,14 +57,17 @@ fn with_flag(command: Command, flag: &Arg) -> Command {
 }
 
 fn store(command: Command) -> Command {
+    let dry_run = Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue);
     let version = Arg::new("version").long("version").action(ArgAction::SetTrue);
     command
         .disable_version_flag(true)
         .disable_help_subcommand(true)
         .after_help(config::FORMS)
         .arg(version.help("Print the version"))
+        .arg(dry_run.help("Say what stands in the way of taking over from etcd"))
         .args(config::flag_help().map(store_flag))
         .subcommand(member::command())
+        .subcommand(crate::local_store::Local::command())
         .subcommands(kijabi_proxy::commands())
 }
 

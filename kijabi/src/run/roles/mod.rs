@@ -31,6 +31,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         }
         Command::Kubeconfig(args) => return kubeconfig(&args),
         Command::Inspect(command) => return kijabi_inspect::run(*command),
+        Command::Kv(args) => return crate::kv::run(&args),
         Command::Completion { shell } => return manual::print_completion(shell),
         Command::ManPages { folder } => return manual::write_pages(&folder),
         Command::ContainerImage(args) => return container_image::write(&args),
@@ -76,6 +77,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Store
         | Command::Kubeconfig(_)
         | Command::Inspect(_)
+        | Command::Kv(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }
         | Command::Envtest(_)

@@ -20,6 +20,7 @@ pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
     if kijabi_proxy::is_for(arguments) {
         return super::proxy::main(program, arguments);
     }
+    let (dry, arguments): (Vec<_>, Vec<_>) = arguments.iter().partition(|it| *it == "--dry-run");
     let arguments = arguments.iter().map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into()));
@@ -32,12 +33,16 @@ pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match run(config) {
+    match if dry.is_empty() { run(config) } else { component::run(|_| dry_run(config)) } {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("kijabi store: {error:#}");
             let start = error.downcast_ref::<StartError>();
-            if start.is_some_and(StartError::is_farewell) {
+            let is_farewell = start.is_some_and(StartError::is_farewell);
+            if !is_farewell {
+                kijabi_server::logging::lines::fatal(&format!("{error:#}"));
+            }
+            eprintln!("kijabi store: {error:#}");
+            if is_farewell {
                 return ExitCode::SUCCESS;
             }
             let usage = start.is_some_and(StartError::is_usage) || error.is::<LogError>();
@@ -51,6 +56,13 @@ pub(crate) fn print(text: &str) -> ExitCode {
     // Whoever closed the pipe has read enough.
     let _ = writeln!(out, "{}", text.trim_end());
     ExitCode::SUCCESS
+}
+
+async fn dry_run(config: Config) -> anyhow::Result<()> {
+    let found = kijabi_server::takeover::dry_run(&config).await;
+    print(&found.to_string());
+    anyhow::ensure!(found.is_clear(), "the dry run found problems");
+    Ok(())
 }
 
 fn run(config: Config) -> anyhow::Result<()> {

@@ -1,0 +1,72 @@
+//! Keys and values on standard output: escaped for a terminal, exact for a pipe, or as JSON.
+
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _, Write as _};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::mvccpb::KeyValue;
+use serde_json::{Value, json};
+
+/// Writes each with a newline after it.
+pub(super) fn lines<'a>(lines: impl IntoIterator<Item = &'a [u8]>) -> io::Result<()> {
+    let (is_terminal, mut out) = (io::stdout().is_terminal(), io::BufWriter::new(io::stdout()));
+    for line in lines {
+        if is_terminal { out.write_all(visible(line).as_bytes()) } else { out.write_all(line) }?;
+        out.write_all(b"\n")?;
+    }
+    out.flush()
+}
+
+pub(super) fn line(text: impl ToString) -> io::Result<()> {
+    lines([text.to_string().as_bytes()])
+}
+
+/// A pipe gets these bytes and no others.
+pub(super) fn value(bytes: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout();
+    if out.is_terminal() { lines([bytes]) } else { out.write_all(bytes).and_then(|()| out.flush()) }
+}
+
+/// Escapes what is not UTF-8, moves the cursor, starts an escape sequence or reorders text.
+pub(super) fn visible(bytes: &[u8]) -> String {
+    let mut shown = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            let reorders = matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if reorders || (char.is_control() && !matches!(char, '\n' | '\t')) {
+                _ = write!(shown, "\\u{:04x}", u32::from(char));
+            } else {
+                shown.push(char);
+            }
+        }
+        _ = write!(shown, "{}", chunk.invalid().escape_ascii());
+    }
+    shown
+}
+
+/// An object without its empty fields, as etcdctl prints messages.
+pub(super) fn sparse(mut object: Value) -> Value {
+    let empty = [json!(0), json!(false), json!(""), json!([]), Value::Null];
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !empty.contains(value));
+    }
+    object
+}
+
+pub(super) fn header(header: Option<pb::ResponseHeader>) -> Value {
+    let it = header.unwrap_or_default();
+    sparse(json!({
+        "cluster_id": it.cluster_id, "member_id": it.member_id,
+        "revision": it.revision, "raft_term": it.raft_term,
+    }))
+}
+
+pub(super) fn record(it: &KeyValue) -> Value {
+    sparse(json!({
+        "key": STANDARD.encode(&it.key), "value": STANDARD.encode(&it.value),
+        "create_revision": it.create_revision, "mod_revision": it.mod_revision,
+        "version": it.version, "lease": it.lease,
+    }))
+}
