@@ -105,6 +105,7 @@ tar --create --directory "$usr" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owne
     gzip --best --no-name >"$out/$name.tar.gz"
 
 install -D -m 0644 packaging/kijabi.service "$usr/lib/systemd/system/kijabi.service"
+install -m 0644 packaging/kijabi-store.service "$usr/lib/systemd/system/"
 control="$work/package/DEBIAN"
 mkdir "$control"
 install -m 0755 packaging/debian/{postinst,prerm,postrm} "$control/"

@@ -88,6 +88,7 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
         "usr/bin/kijabi",
         "usr/bin/kubectl-why",
         "usr/lib/systemd/system/kijabi.service",
+        "usr/lib/systemd/system/kijabi-store.service",
         "usr/share/man/man1/kijabi-init.1.gz",
         "usr/share/zsh/vendor-completions/_kijabi",
         "usr/share/fish/vendor_completions.d/kijabi.fish",
@@ -115,8 +116,10 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
     fs::write(machine.0.join(settings), "").expect("write settings");
 
     let upgrade = machine.dpkg(&["--install", &package]);
-    assert_eq!(upgrade, ["daemon-reload", "try-restart kijabi.service"]);
-    assert_eq!(machine.dpkg(&["--remove", "kijabi"]), ["stop kijabi.service", "daemon-reload"]);
+    let store = "try-restart --no-block kijabi-store.service";
+    assert_eq!(upgrade, ["daemon-reload", "try-restart kijabi.service", store]);
+    let removal = machine.dpkg(&["--remove", "kijabi"]);
+    assert_eq!(removal, ["stop kijabi.service kijabi-store.service", "daemon-reload"]);
     assert!(!machine.has("usr/bin/kijabi") && machine.has(enabled), "it may be installed again");
     machine.dpkg(&["--purge", "kijabi"]);
     assert!(!machine.has(enabled) && machine.has(settings), "only reset removes a cluster's data");
