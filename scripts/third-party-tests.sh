@@ -11,5 +11,13 @@ if [ -n "${KIJABI_TEST_ETCD:-}" ] && [ -n "${KIJABI_TEST_ETCDCTL:-}" ]; then
 else
     echo "SKIPPED the comparisons with etcd 3.6: set KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL"
 fi
+if command -v go >/dev/null; then
+    # Now: the tests have no route to a module proxy.
+    module=$(mktemp -d)
+    trap 'rm -rf "$module"' EXIT
+    cp examples/store/client.go "$module/"
+    (cd "$module" && go mod init example && go get . && go build .)
+    export KIJABI_GO_EXAMPLE="$module/example"
+fi
 KIJABI_LONG=1 scripts/cluster-tests.sh -m third_party
 scripts/host-tests.sh -m third_party

@@ -52,6 +52,12 @@ class Member:
         assert answer.ok, answer.text
         return answer.json()
 
+    def says(self, text: str) -> None:
+        try:
+            eventually(lambda: text in self.log.read_text(), repr(text))
+        except AssertionError as error:
+            raise AssertionError(self.log.read_text()) from error
+
     def put(self, key: str) -> dict[str, int]:
         """Writes a key and returns the answer's header."""
         answer = eventually(lambda: self.call("kv/put", key=base64.b64encode(key.encode()).decode()))
