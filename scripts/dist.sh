@@ -109,6 +109,7 @@ archive "$usr" --transform "s,^\.,$name,;s,zsh/vendor-completions,zsh/site-funct
     gzip --best --no-name >"$out/$name.tar.gz"
 
 install -D -m 0644 packaging/kijabi.service "$usr/lib/systemd/system/kijabi.service"
+install -m 0644 packaging/kijabi-store.service "$usr/lib/systemd/system/"
 control="$work/package/DEBIAN"
 mkdir "$control"
 install -m 0755 packaging/debian/{postinst,prerm,postrm} "$control/"

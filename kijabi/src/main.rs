@@ -11,6 +11,8 @@ mod commands;
 mod container_image;
 mod demo;
 mod image;
+mod kv;
+mod local_store;
 mod machine;
 mod member;
 mod migrate;
@@ -37,6 +39,9 @@ fn main() -> ExitCode {
     }
     if rest.starts_with(&["store".into(), "member".into()]) {
         return member::main(&rest[2..]);
+    }
+    if rest.starts_with(&["store".into(), "local".into()]) {
+        return local_store::main(&rest[2..]);
     }
     if rest.first().is_some_and(|first| first == "store") {
         return run::store::main("kijabi store", &rest[1..]);

@@ -110,6 +110,8 @@ pub(crate) enum Command {
     Trash(Box<kijabi_inspect::Trash>),
     /// Run a store member; takes etcd's flags (`kijabi store --help`).
     Store,
+    /// Read, write and watch keys of a store or of etcd.
+    Kv(Box<crate::kv::Kv>),
     /// Run an API server on an etcd endpoint.
     #[command(args_override_self = true, after_help = OTHER_FLAGS)]
     Apiserver(Box<Apiserver>),

@@ -18,6 +18,7 @@ mod http;
 mod listener;
 pub(crate) mod offered;
 pub mod page;
+mod reflection;
 mod stream_body;
 mod txns;
 mod unary;
@@ -25,7 +26,7 @@ mod unary;
 pub(crate) use clients::Clients;
 pub(crate) use grpc::Grpc;
 pub(crate) use http::Endpoints;
-pub(crate) use listener::{Bound, ListenError, bind, is_secure};
+pub(crate) use listener::{Bound, ListenError, bind, bind_tcp, is_secure};
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use openraft::SnapshotPolicy;
 use openraft::errors::{InitializeError, RaftError};
 
-pub(crate) use super::types::{Payload, Peer, TypeConfig};
+pub(crate) use crate::replication::types::{Payload, Peer, TypeConfig};
 pub(crate) use applier::{Applier, RAFT_APPLIED, Stored, has_compaction};
 pub(crate) use awaited::Awaited;
 pub(crate) use log_store::LogStore;
