@@ -123,7 +123,7 @@ pub async fn connect(endpoint: &str) -> Option<Client> {
 /// The status of the member at `endpoint`, if it answers at once.
 pub async fn status(endpoint: &str) -> Option<pb::StatusResponse> {
     let mut maintenance = connect(endpoint).await?.maintenance();
-    crate::traffic::answer(CONNECT_LIMIT, maintenance.status(pb::StatusRequest {})).await
+    answer(CONNECT_LIMIT, maintenance.status(pb::StatusRequest {})).await
 }
 
 /// The first of the members that says it leads.
@@ -135,4 +135,12 @@ pub async fn leader(endpoints: &[String]) -> Option<usize> {
         }
     }
     None
+}
+
+/// The response to a call that succeeds within `limit`.
+pub(crate) async fn answer<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Option<T> {
+    Some(tokio::time::timeout(limit, call).await.ok()?.ok()?.into_inner())
 }

@@ -13,11 +13,11 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::timeout;
 
-use crate::client::Client;
+use crate::client::{Client, answer};
 use crate::generator;
 use crate::linear::{Entry, Key, Op, Range, Request};
 use crate::oracle::Lease;
-use crate::traffic::{Shared, answer};
+use crate::traffic::Shared;
 
 /// Among the watched keys, and after those that other clients write. Both begin with `kl`.
 const LOCK: &str = "klock";

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kijabi_proto::etcdserverpb as pb;
 
-use crate::client::{self, Client};
-use crate::traffic::{Shared, answer};
+use crate::client::{self, Client, answer};
+use crate::traffic::Shared;
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 

@@ -135,14 +135,6 @@ impl Shared {
     }
 }
 
-/// The response to a call that succeeds within `limit`.
-pub(crate) async fn answer<T>(
-    limit: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Option<T> {
-    Some(tokio::time::timeout(limit, call).await.ok()?.ok()?.into_inner())
-}
-
 /// A key by number.
 pub(crate) fn key(number: u64) -> String {
     format!("k{number:02}")

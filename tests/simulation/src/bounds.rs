@@ -5,9 +5,11 @@
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use crate::cluster::SEGMENT_BYTES;
 use crate::kernel::with;
 use crate::verdict::fail;
+
+/// A segment of the log: so small that a run fills and removes several.
+pub const SEGMENT_BYTES: u64 = 16 << 10;
 
 const HEAP_BYTES_MAX: usize = 16 << 20;
 const THREADS_MAX: usize = 64;

@@ -14,8 +14,6 @@ use crate::{bounds, log};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// So small that a run fills and removes several.
-pub const SEGMENT_BYTES: u64 = 16 << 10;
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -65,7 +63,7 @@ impl Cluster {
             flags.push(format!("--snapshot-catchup-entries={}", count / 5));
         }
         let Ok(Parsed::Run(config)) = parse(flags, []) else { panic!("the flags are refused") };
-        Config { wal_file_bytes: SEGMENT_BYTES, ..*config }
+        Config { wal_file_bytes: bounds::SEGMENT_BYTES, ..*config }
     }
 }
 

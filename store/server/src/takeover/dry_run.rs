@@ -11,7 +11,7 @@ use super::peers::{Client, listener_tls};
 use crate::access::Access;
 use crate::backup::takeover::EtcdMember;
 use crate::config::Config;
-use crate::serve::Side;
+use crate::tls::Side;
 
 /// The files of a running etcd may change under a reader.
 const READS_MAX: usize = 3;

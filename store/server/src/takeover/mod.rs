@@ -24,8 +24,9 @@ use self::peers::Exchange;
 use crate::backup::origin::{EntryId, Lineage, Origin, Vote};
 use crate::backup::takeover::{EtcdMember, swap};
 use crate::config::Config;
+use crate::files::Files;
 use crate::ports::Ports;
-use crate::repair::{Contacts, Files};
+use crate::repair::Contacts;
 
 const VOTE_FILE: &str = "takeover-vote";
 const TICK: Duration = Duration::from_millis(20);

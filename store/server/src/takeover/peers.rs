@@ -25,7 +25,8 @@ use crate::front::Handler;
 use crate::ports::{PortError, hosts};
 use crate::replication::peer::connect::{self, Dial, Patience};
 use crate::serve::page::{TEXT, respond};
-use crate::serve::{self, ClientTls, Protocols, Role, ServerTls, Service, Side};
+use crate::serve::{self, Protocols, Role, Service};
+use crate::tls::{ClientTls, ServerTls, Side};
 
 const REPORT_BYTES_MAX: usize = 1 << 20;
 const POLL_MIN: Duration = Duration::from_millis(50);
