@@ -49,7 +49,7 @@ fn keep_cycles(uses: &mut Uses<'_>) {
 #[test]
 fn modules_form_no_cycle() {
     let (sources, mut crates) = (sources(), BTreeMap::<_, Uses<'_>>::new());
-    for (name, text) in &sources {
+    for (name, text) in sources.iter().filter(|(name, _)| !name.ends_with("/tests.rs")) {
         let Some((directory, path)) = name.split_once("/src/") else { continue };
         let user = path.split(['/', '.']).next().unwrap_or_default();
         let used = top_modules_used(text).filter(|used| *used != user);

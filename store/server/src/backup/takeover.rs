@@ -16,7 +16,6 @@ use super::restore::{Founders, PLACE, Raise, STAGING, build};
 use super::{BackupError, HashCheck, Import, Restored, Source};
 use crate::config::Config;
 use crate::identity::{self, Identity};
-use crate::replication::consensus::Peer;
 
 /// What etcd's folder `member` is called afterwards; a number follows if that is taken.
 pub(crate) const KEPT: &str = "member.etcd";
