@@ -11,7 +11,7 @@ use futures::future::{join_all, try_join_all};
 use kijabi_common::tasks::Shutdown;
 use kijabi_server::{Config, Member, embed};
 
-use crate::run::component;
+use crate::process::component;
 
 /// Run a throwaway cluster on 127.0.0.1 and print its endpoints; its data is removed when it ends.
 #[derive(Debug, Parser)]
