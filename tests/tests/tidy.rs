@@ -200,7 +200,10 @@ fn every_invariant_is_asserted() {
         let check = format!("check!({}{},", &id[..1], id[1..].to_lowercase().replace('-', ""));
         let users = sources
             .iter()
-            .filter(|(name, text)| !name.starts_with("store/base") && text.contains(&check))
+            .filter(|(name, text)| {
+                !name.starts_with("store/base")
+                    && text.split_whitespace().collect::<String>().contains(&check)
+            })
             .count();
         assert!(users > 0, "{id} is in the catalogue, but no code asserts it");
     }

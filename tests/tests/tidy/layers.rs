@@ -10,7 +10,6 @@ const CYCLIC: &[&str] = &[
     "benches",
     "common/base",
     "controlplane/apiserver",
-    "controlplane/client",
     "controlplane/controllers",
     "controlplane/ingress",
     "controlplane/kinds",
