@@ -13,9 +13,9 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
+from apiserver.oidc import encode
 from apiserver.store_front import Front
 from apiserver.support import named
-from apiserver.test_identity import encode
 from harness import eventually
 from harness.csi import field
 from harness.lab import hollow_cluster
