@@ -92,12 +92,7 @@ impl Ports {
         shutdown: &Shutdown,
     ) {
         drop(self.members);
-        let service = Service {
-            role: Role::Guest(handler),
-            protocols: Protocols::Both,
-            max_concurrent_streams: config.max_concurrent_streams,
-            keep_alive: config.keep_alive,
-        };
+        let service = service(Role::Guest(handler), Protocols::Both, config);
         let serving: Vec<_> = [self.clients, self.http_clients, self.monitoring]
             .into_iter()
             .flatten()
@@ -115,9 +110,12 @@ impl Ports {
         shutdown: &Shutdown,
     ) -> Vec<JoinHandle<()>> {
         let ports = std::mem::take(&mut self.members);
-        let role = Role::Members(Arc::clone(endpoints), peers, membership, crew);
+        let role = Role::Members(Arc::clone(endpoints), peers.clone(), membership, crew);
+        let tunnelled = service(role.clone(), Protocols::Both, config);
+        let tunnels =
+            tasks::spawn("tunnels", serve::run_tunnels(peers, tunnelled, shutdown.clone()));
         let group = (ports, role, Protocols::Both, Served::Members);
-        serve_group(group, config, shutdown)
+        serve_group(group, config, shutdown).into_iter().chain([tunnels]).collect()
     }
 
     /// Begins to accept monitoring.
@@ -158,6 +156,15 @@ impl Ports {
     }
 }
 
+fn service(role: Role, protocols: Protocols, config: &Config) -> Service {
+    Service {
+        role,
+        protocols,
+        max_concurrent_streams: config.max_concurrent_streams,
+        keep_alive: config.keep_alive,
+    }
+}
+
 /// Listeners, what they serve, with which protocols, and whom, as the log has it.
 type Group = (Vec<Bound>, Role, Protocols, Served);
 
@@ -166,12 +173,7 @@ fn serve_group(
     config: &Config,
     shutdown: &Shutdown,
 ) -> Vec<JoinHandle<()>> {
-    let service = Service {
-        role,
-        protocols,
-        max_concurrent_streams: config.max_concurrent_streams,
-        keep_alive: config.keep_alive,
-    };
+    let service = service(role, protocols, config);
     let serve = |bound: Bound| {
         for url in bound.urls() {
             let address = match (served, url.split_once("://")) {

@@ -109,6 +109,11 @@ async fn members_with_slow_disks_elect_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn members_work_together_if_one_can_connect_to_the_other() {
+    survives("one-way-connections.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_distant_member_keeps_the_quorum() {
     survives("distant-member.yaml").await;
 }

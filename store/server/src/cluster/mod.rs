@@ -136,8 +136,13 @@ impl Cluster {
             };
         }
         let urls = store.machine().read().member(leader).map(|row| row.peer_urls.clone());
-        match urls {
-            Some(urls) => self.0.remote.change(&urls, change, left).await,
+        let client = if store.route().activity().tunnels.is_open(leader) {
+            store.route().to(leader).map(|link| link.membership)
+        } else {
+            urls.map(|urls| self.0.remote.client(&urls))
+        };
+        match client {
+            Some(client) => self.0.remote.change(client, change, left).await,
             None => Attempt::NoLeader,
         }
     }

@@ -42,7 +42,7 @@ impl Remote {
     }
 
     // Changes and questions are rare, so a connection is made for each.
-    fn client(&self, urls: &[String]) -> MembershipClient<Channel> {
+    pub(super) fn client(&self, urls: &[String]) -> MembershipClient<Channel> {
         let urls = Arc::new(RwLock::new(urls.to_vec()));
         MembershipClient::new(channel(urls, self.dial.clone(), self.patience, None))
     }
@@ -58,10 +58,10 @@ impl Remote {
         call(limit, self.client(urls).members(versioned(Request::new(request)))).await
     }
 
-    /// Has the leader at `urls` make a change.
+    /// Has the leader make a change.
     pub(crate) async fn change(
         &self,
-        urls: &[String],
+        mut client: MembershipClient<Channel>,
         change: &Change,
         limit: Duration,
     ) -> Attempt {
@@ -69,7 +69,6 @@ impl Remote {
         let request = wire::MembersChange { cluster_id, change: Some(encode(change)) };
         let mut request = versioned(Request::new(request));
         request.set_timeout(limit);
-        let mut client = self.client(urls);
         match tokio::time::timeout(limit, client.change(request)).await {
             Ok(Ok(response)) => {
                 let wire::MembersChanged { members, added, index } = response.into_inner();

@@ -9,8 +9,8 @@
 //! which only a machine that runs can do, for a port on which nobody listens. A leader that is
 //! stopped, slow, or behind a broken network refuses nothing, and is waited for as in etcd.
 //!
-//! A leader that nobody can connect to counts as gone, too. Behind a firewall it would go on
-//! sending heartbeats, while no other member could bring it a write or a read.
+//! A leader that nobody can connect to, not even through a tunnel, counts as gone, too. It would go
+//! on sending heartbeats, while no other member could bring it a write or a read.
 // Differs from etcd: it always waits for the election timeout.
 
 use std::io::ErrorKind;
@@ -223,7 +223,8 @@ impl Demise {
         }
         tracing::info!(
             leader = %format_args!("{:x}", leader.leader_id.voted_for),
-            "a quorum sees that the leader's process has exited; starting an election"
+            "a quorum sees that the leader{}; starting an election",
+            if is_unreachable { " accepts no connections" } else { "'s process has exited" }
         );
         // As if that leader had handed its office over, which it would have if it could.
         match raft.handle_transfer_leader(TransferLeaderRequest::new(leader, own, mine)).await {

@@ -25,6 +25,7 @@ use crate::limits::{
     H2_HEADER_BYTES_MAX, H2_PENDING_RESETS_MAX, H2_RESETS_BY_ERROR_MAX, H2_SEND_BUFFER_BYTES,
     H2_STREAMS_MAX,
 };
+use crate::replication::peer::tunnel;
 use crate::service::Connection;
 use crate::tls::{self, Handshakes, PeerIdentity, ServerTls};
 
@@ -60,7 +61,7 @@ pub(super) async fn serve(
 }
 
 /// The stream's type is erased so that HTTP is compiled once, with or without TLS.
-async fn speak(
+pub(super) async fn speak(
     stream: Box<dyn Stream>,
     arrival: Arrival,
     identity: Option<PeerIdentity>,
@@ -76,7 +77,10 @@ async fn speak(
         if let Some(identity) = &identity {
             request.extensions_mut().insert(identity.clone());
         }
-        let (service, stream) = (Arc::clone(&service), streams.open());
+        // Offers are always open and say nothing, so no write waits for them.
+        let stream =
+            if tunnel::is_offer(&request) { Streams::default().open() } else { streams.open() };
+        let service = Arc::clone(&service);
         // In a box, so that an open stream does not keep the room it took to answer it.
         Box::pin(async move {
             let response = service.answer(request, arrival).await;

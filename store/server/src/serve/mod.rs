@@ -183,6 +183,20 @@ pub(crate) async fn run(bound: Bound, service: Service, shutdown: Shutdown) {
     }
 }
 
+/// Serves the members that reach this one only through a tunnel, until it stops.
+pub(crate) async fn run_tunnels(peers: PeerPort, service: Service, shutdown: Shutdown) {
+    let service = Arc::new(service);
+    let serve = |stream| {
+        let (service, arrival) = (Arc::clone(&service), Arrival { secure: false });
+        let serving = connection::speak(Box::new(stream), arrival, None, service, shutdown.clone());
+        tasks::spawn_until("tunnel", shutdown.clone(), Box::pin(serving));
+    };
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = peers.offer_tunnels(&serve) => {}
+    }
+}
+
 /// Connections of one listener: what the descriptors allow, with some left for files.
 fn connections_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

@@ -68,13 +68,18 @@ impl Member {
         self.runs() && syncs && !self.damaged && !self.may_exit
     }
 
+    /// Whether what it sends arrives, on a connection that exists.
     fn reaches(&self, other: usize) -> bool {
-        matches!(self.names, Names::Sound | Names::Slow(_))
-            && matches!(
-                self.links[other],
-                Link::Sound
-                    | Link::Slow { delay_ms: ..=DELAY_MS_MAX, loss_percent: ..=LOSS_PERCENT_MAX }
-            )
+        matches!(
+            self.links[other],
+            Link::Sound
+                | Link::Refused
+                | Link::Slow { delay_ms: ..=DELAY_MS_MAX, loss_percent: ..=LOSS_PERCENT_MAX }
+        )
+    }
+
+    fn dials(&self, other: usize) -> bool {
+        matches!(self.names, Names::Sound | Names::Slow(_)) && self.links[other] != Link::Refused
     }
 
     fn heal(&mut self) {
@@ -182,7 +187,10 @@ impl Conditions {
 
     pub(super) fn connected(&self, one: usize, others: &[usize]) -> bool {
         let mut others = others.iter().filter(|other| **other != one);
-        others.all(|other| self.members[one].reaches(*other) && self.members[*other].reaches(one))
+        others.all(|&other| {
+            let (here, there) = (&self.members[one], &self.members[other]);
+            here.reaches(other) && there.reaches(one) && (here.dials(other) || there.dials(one))
+        })
     }
 
     fn work_together(&self, group: &[usize]) -> bool {

@@ -36,7 +36,10 @@ fn broken(steps: &str, signs: [&[Sign]; 3], seconds: std::ops::Range<u64>) -> Ve
 fn a_majority_is_connected_and_has_working_disks() {
     assert_eq!(after(5, "{kill: 4}, {between: [[0], [2, 3], cut]}").majority(), [1, 2, 3]);
     assert_eq!(after(3, "{kill: 0}, {disk: [1, {slow: 700}]}").majority(), [1, 2]);
-    for second in ["disk: [1, {slow: 701}]", "one_way: [[1], [2], cut]", "names: [2, wrong]"] {
+    assert_eq!(after(3, "{kill: 0}, {names: [2, wrong]}").majority(), [1, 2]);
+    for second in
+        ["disk: [1, {slow: 701}]", "one_way: [[1], [2], cut]", "between: [[1], [2], refused]"]
+    {
         assert!(after(3, &format!("{{kill: 0}}, {{{second}}}")).majority().is_empty());
     }
     assert!(!after(3, "{damage: [0, log, cut, 1]}, heal").is_whole());

@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 
 use super::admit::Refusal;
 use super::connect::Stream;
+use super::tunnel::Tunnels;
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::metrics::peers::Traffic;
@@ -27,6 +28,7 @@ use crate::tls::words;
 /// The connections by member. Cloning shares.
 #[derive(Clone)]
 pub(crate) struct Activity {
+    pub(crate) tunnels: Tunnels,
     links: Arc<Mutex<BTreeMap<u64, Connected>>>,
     /// When it was last logged that a member cannot be reached, and the pause after that.
     complaints: Arc<Mutex<BTreeMap<u64, (Instant, Duration)>>>,
@@ -57,6 +59,7 @@ const REDIAL_INTERVAL: Duration = Duration::from_secs(3);
 impl Activity {
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
         Self {
+            tunnels: Tunnels::default(),
             links: Arc::default(),
             complaints: Arc::default(),
             failures: Arc::default(),
@@ -145,6 +148,7 @@ impl Activity {
             && connected.since.elapsed() >= REDIAL_INTERVAL
         {
             connected.since = clock::now();
+            self.tunnels.failed(member_id, connected.since, None);
             std::mem::take(&mut connected.misdirected).store(true, Ordering::Relaxed);
         }
     }
@@ -190,7 +194,7 @@ struct Counted {
     answered: bool,
     misdirected: Arc<AtomicBool>,
     /// Why it ended, if not as it should.
-    error: Option<String>,
+    error: Option<(io::ErrorKind, String)>,
 }
 
 impl Counted {
@@ -204,7 +208,10 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let error = self.error.as_deref();
+        let (kind, error) = self.error.as_ref().map(|(kind, text)| (*kind, text.as_str())).unzip();
+        if !self.answered {
+            self.activity.tunnels.failed(self.member_id, self.begun, kind);
+        }
         if self.activity.gone(self.member_id) {
             lines::peer_inactive(self.member_id, error.unwrap_or("EOF"));
         } else if let Some(error) = error.filter(|_| !self.answered) {
@@ -226,7 +233,7 @@ impl AsyncRead for Counted {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.traffic.received.inc_by((buffer.filled().len() - before) as u64);
         match &read {
-            Poll::Ready(Err(error)) => self.error = Some(words(error)),
+            Poll::Ready(Err(error)) => self.error = Some((error.kind(), words(error))),
             Poll::Ready(Ok(())) if !self.answered && buffer.filled().len() > before => {
                 self.answered = true;
                 self.activity.answered(self.member_id);

@@ -9,12 +9,14 @@ use std::error::Error as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::{FutureExt as _, StreamExt as _};
 use kijabi_base::{clock, tasks};
 use kijabi_proto::command::membership_client::MembershipClient;
 use kijabi_proto::command::{MembersRequest, MembersResponse};
 use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_client::PeerClient;
+use kijabi_proto::peer::tunnel_client::TunnelClient;
 use parking_lot::{Mutex, RwLock};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
@@ -23,9 +25,9 @@ use tonic::{Request, Status};
 
 use super::activity::Activity;
 use super::admit::{CLUSTER_ID, SENDER, TARGET, VERSION, VERSION_HEADER};
-use super::connect::{self, Addresses, Dial, Patience};
+use super::connect::{self, Addresses, Dial, Patience, Stream};
 use super::forward::Forwarder;
-use super::wire;
+use super::{tunnel, wire};
 use crate::crew::Spawner;
 use crate::identity::Identity;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
@@ -41,7 +43,9 @@ pub(crate) struct Link {
     /// For what is short and urgent: heartbeats, votes, forwarded requests.
     pub(crate) control: Client,
     /// On the same connection: who the members are.
-    membership: MembershipClient<Channel>,
+    pub(crate) membership: MembershipClient<Channel>,
+    /// On the same connection.
+    tunnels: TunnelClient<InterceptedService<Channel, Named>>,
     /// For entries.
     pub(crate) log: Client,
     /// For snapshots.
@@ -137,29 +141,41 @@ impl Peers {
         });
     }
 
+    /// Makes counted connections to a member, through a tunnel if they fail otherwise.
+    fn dial(&self, target: u64, urls: &Addresses, named: Named) -> Dial {
+        let (plain, activity) = (Arc::clone(&self.0.dial), self.0.activity.clone());
+        let (urls, patience) = (Arc::clone(urls), self.0.patience);
+        Arc::new(move |url| {
+            let reachable =
+                reachable(Arc::clone(&urls), Arc::clone(&plain), named.clone(), patience);
+            let (connecting, counter, activity) = (plain(url), activity.clone(), activity.clone());
+            // In a task of its own: the channel polls it only while a request waits.
+            let attempt = tasks::detach("dial", async move {
+                let tunnel = activity.tunnels.open(target, patience.silence / 2, reachable.boxed());
+                if let Some(tunnel) = tunnel.await {
+                    return Ok(tunnel);
+                }
+                let began = clock::now();
+                // Just before the channel's own limit, which would drop the attempt uncounted.
+                let connected = tokio::time::timeout(patience.connect * 9 / 10, connecting).await;
+                let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+                if let Err(error) = &connected {
+                    activity.failed(target, began, &words(error));
+                    activity.tunnels.failed(target, began, Some(error.kind()));
+                }
+                connected
+            });
+            Box::pin(async move { Ok(counter.counted(target, attempt.await??)) })
+        })
+    }
+
     fn connect(&self, target: u64, urls: &Addresses) -> Link {
         let named = Named {
             cluster: hexadecimal(self.0.identity.cluster_id),
             sender: hexadecimal(self.0.identity.member_id),
             target: hexadecimal(target),
         };
-        let (plain, activity) = (Arc::clone(&self.0.dial), self.0.activity.clone());
-        // Just before the channel's own limit, which would drop the attempt uncounted.
-        let limit = self.0.patience.connect * 9 / 10;
-        let counting: Dial = Arc::new(move |url| {
-            let (connecting, counter, activity) = (plain(url), activity.clone(), activity.clone());
-            // In a task of its own: the channel polls it only while a request waits.
-            let attempt = tasks::detach("dial", async move {
-                let began = clock::now();
-                let connected = tokio::time::timeout(limit, connecting).await;
-                let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
-                if let Err(error) = &connected {
-                    activity.failed(target, began, &words(error));
-                }
-                connected
-            });
-            Box::pin(async move { Ok(counter.counted(target, attempt.await??)) })
-        });
+        let counting = self.dial(target, urls, named.clone());
         let raft = || Some(self.0.crew.clone());
         let dial =
             |crew| connect::channel(Arc::clone(urls), Arc::clone(&counting), self.0.patience, crew);
@@ -170,13 +186,31 @@ impl Peers {
         };
         let channel = dial(raft());
         let membership = MembershipClient::new(channel.clone());
+        let tunnels = TunnelClient::with_interceptor(channel.clone(), named.clone());
         let control = client(channel);
         Link {
             batches: Forwarder::new(control.clone(), self.0.crew.clone()),
             control,
             membership,
+            tunnels,
             log: client(dial(raft())),
             bulk: client(dial(None)),
+        }
+    }
+}
+
+/// Ends once the member answers on a connection that this one has made.
+async fn reachable(urls: Addresses, dial: Dial, named: Named, patience: Patience) {
+    loop {
+        tokio::time::sleep(2 * patience.silence).await;
+        let channel = connect::channel(Arc::clone(&urls), Arc::clone(&dial), patience, None);
+        let mut client = PeerClient::with_interceptor(channel, named.clone());
+        // Each attempt goes to the next URL.
+        let attempts = urls.read().len();
+        for _ in 0..attempts {
+            if call(2 * patience.silence, client.greet(pb::GreetRequest {})).await.is_ok() {
+                return;
+            }
         }
     }
 }
@@ -241,6 +275,16 @@ impl Link {
             // Whoever needs the connection next meets the same error, and says so.
             let _ = call(limit, client.greet(pb::GreetRequest {})).await;
         });
+    }
+
+    /// Waits until the member needs a tunnel to this one, and returns this end of it.
+    pub(crate) async fn offer_tunnel(&self) -> Result<Box<dyn Stream>, Status> {
+        let ((writer, chunks), (confirm, taken)) =
+            (tunnel::sending(), tokio::sync::oneshot::channel());
+        let confirmation = taken.into_stream().filter_map(|sent| std::future::ready(sent.ok()));
+        let received = self.tunnels.clone().offer(confirmation.chain(chunks)).boxed().await?;
+        let _ = confirm.send(pb::Chunk::default());
+        Ok(tunnel::join(received.into_inner(), writer))
     }
 
     /// Whether the member answers and accepts this one.

@@ -13,6 +13,7 @@ pub(crate) mod forward;
 mod names;
 pub(crate) mod snapshot;
 mod streams;
+pub(crate) mod tunnel;
 pub(crate) mod wire;
 
 pub(crate) use activity::Activity;

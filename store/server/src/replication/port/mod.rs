@@ -6,6 +6,7 @@
 
 mod entries;
 mod proposals;
+mod tunnels;
 mod vouch;
 
 use std::pin::Pin;
@@ -23,6 +24,7 @@ use kijabi_proto::etcdserverpb as etcd;
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::snapshot_part::Part;
+use kijabi_proto::peer::tunnel_server::TunnelServer;
 use openraft::raft::{AppendError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, Snapshot};
@@ -50,6 +52,7 @@ use crate::replication::peer::Contact;
 use crate::replication::peer::Streams;
 use crate::replication::peer::admit::{Refusal, admit};
 use crate::replication::peer::snapshot::{self, Incoming};
+use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
 use crate::replication::types::{SnapshotMeta, decode};
 use crate::status::EtcdError;
@@ -152,6 +155,10 @@ impl PeerPort {
         match admitted {
             Ok(sender) => {
                 request.extensions_mut().insert(Sender(sender));
+                if tunnel::is_offer(&request) {
+                    let Ok(response) = TunnelServer::new(self.clone()).call(request).await;
+                    return response;
+                }
                 let Traffic { sent, received } = self.0.parts.metrics.peers.traffic(sender);
                 let request = request.map(|body| body.map_frame(counted(received)));
                 let mut server = PeerServer::new(self.clone())
