@@ -33,7 +33,7 @@ const CLIENT: u32 = 3_000_000;
 pub(crate) async fn holder(shared: Shared, number: u32) {
     let mut random = generator(shared.load.seed, 3000 + u64::from(number));
     shared.wait(HEAD_START).await;
-    while shared.wait(RENEWAL_PERIOD / 4).await {
+    while shared.wait(shared.load.pace.max(RENEWAL_PERIOD / 4)).await {
         let Some(client) = shared.connect_any(&mut random).await else { continue };
         let (ttl, locks) = (random.random_range(2..=5), random.random_ratio(2, 3));
         let Some((id, mut lease)) = grant(&shared, &client, ttl, locks).await else { continue };
@@ -101,7 +101,7 @@ async fn attach(
 /// Renews a few times, each time through any member.
 async fn renew(shared: &Shared, random: &mut StdRng, id: i64, lease: &mut Lease) {
     for _ in 0..random.random_range(0..8) {
-        if lease.missed.is_some() || !shared.wait(RENEWAL_PERIOD).await {
+        if lease.missed.is_some() || !shared.wait(RENEWAL_PERIOD.max(shared.load.pace / 2)).await {
             return;
         }
         let Some(client) = shared.connect_any(random).await else { continue };

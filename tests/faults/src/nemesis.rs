@@ -96,8 +96,7 @@ impl<'a> Nemesis<'a> {
         self.impose(step).await;
         match *step {
             Step::FindLeader => {
-                let since = shared.recorder.now();
-                let leader = async || shared.showing(Sign::Leads, since).pop();
+                let leader = async || operator::leader(shared).await;
                 self.conditions.first = within(RECOVERY_LIMIT, "a leader", leader).await?;
                 self.note(format!("role 0 is member {}", self.conditions.first));
             }
@@ -168,8 +167,12 @@ impl<'a> Nemesis<'a> {
         let (hold, until) =
             (Hold::new(&self.conditions, from, self.shared.load.bound), from + least_ms * 1000);
         self.shared.observations.lock().clear();
+        let mut is_over = false;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            if self.shared.recorder.now() > until && !std::mem::replace(&mut is_over, true) {
+                self.shared.look.notify_waiters();
+            }
+            tokio::time::sleep(2 * INTERVAL).await;
             self.shared.cluster.write().await.reap();
             let (now, seen) = (self.shared.recorder.now(), self.shared.observations.lock().clone());
             let violations = hold.check(&seen, now);
@@ -231,6 +234,7 @@ impl<'a> Nemesis<'a> {
             }
         }
         let healed = shared.recorder.now();
+        shared.look.notify_waiters();
         for member in 0..size {
             let well = async || {
                 self.revive().await;

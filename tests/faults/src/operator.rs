@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use kijabi_proto::etcdserverpb as pb;
 
 use crate::client::{self, Client, answer};
@@ -42,8 +43,18 @@ pub(crate) async fn promote(shared: &Shared, member: usize) -> Option<()> {
     answer(CALL_LIMIT, client.cluster().member_promote(request)).await.map(drop)
 }
 
+/// The first member to say that it leads.
+pub(crate) async fn leader(shared: &Shared) -> Option<usize> {
+    let asked = (0..shared.endpoints.len()).map(async |member| {
+        let mut maintenance = shared.connect(member).await?.maintenance();
+        let status = answer(CALL_LIMIT / 2, maintenance.status(pb::StatusRequest {})).await?;
+        (status.header?.member_id == status.leader).then_some(member)
+    });
+    asked.collect::<FuturesUnordered<_>>().filter_map(std::future::ready).next().await
+}
+
 pub(crate) async fn lead(shared: &Shared, member: usize) -> Option<()> {
-    let leader = client::leader(&shared.endpoints).await?;
+    let leader = leader(shared).await?;
     let status = client::status(&shared.endpoints[member]).await?;
     if leader == member {
         return Some(());

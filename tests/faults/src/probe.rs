@@ -30,30 +30,43 @@ const CLIENT: u32 = 2_000_000;
 /// Probes `member` until the run stops.
 pub(crate) async fn prober(shared: Shared, member: usize) {
     let (mut ticks, mut probes) = (clock::every(shared.load.probe_period), FuturesUnordered::new());
-    let mut periods = 0;
-    while !shared.stop.is_triggered() {
+    let (mut periods, mut takes_writes) = (0, false);
+    loop {
         tokio::select! {
+            () = shared.stop.wait() => break,
+            () = shared.look.notified() => {
+                ticks.reset();
+                takes_writes = false;
+            }
             _ = ticks.tick() => {
                 periods += 1;
-                if periods > probes.len().min(PERIODS_MAX - 1) {
-                    probes.push(probe(&shared, member));
-                    periods = 0;
+                if periods < PERIODS_MAX && (takes_writes || periods <= probes.len()) {
+                    continue;
                 }
             }
-            Some(()) = probes.next() => {}
+            Some(is_well) = probes.next() => {
+                takes_writes = is_well;
+                continue;
+            }
         }
+        probes.push(probe(&shared, member));
+        periods = 0;
     }
     // A write that is dropped would be missing from the history.
     while probes.next().await.is_some() {}
 }
 
-async fn probe(shared: &Shared, member: usize) {
+/// Whether the member took the write.
+async fn probe(shared: &Shared, member: usize) -> bool {
     let called = shared.recorder.now();
     let note = |sign| {
         let returned = shared.recorder.now();
         shared.observations.lock().push(Observation { member, called, returned, sign });
     };
-    let Some(client) = shared.connect(member).await else { return note(Sign::Unhealthy) };
+    let Some(client) = shared.connect(member).await else {
+        note(Sign::Unhealthy);
+        return false;
+    };
     let write = async {
         let put = Op::Put(key(member as u64).into(), format!("probe.{called}").into());
         let request = Request::Txn(vec![], vec![put], vec![]);
@@ -61,7 +74,10 @@ async fn probe(shared: &Shared, member: usize) {
         if let Ok(Answer::Txn(revision, ..)) = answer {
             shared.seen.fetch_max(revision, Ordering::Relaxed);
             note(Sign::Committed);
+            return true;
         }
+        shared.disconnect(member);
+        false
     };
     let health = async {
         note(if is_healthy(shared, member).await { Sign::Healthy } else { Sign::Unhealthy });
@@ -75,7 +91,7 @@ async fn probe(shared: &Shared, member: usize) {
             }
         }
     };
-    tokio::join!(write, health, status);
+    tokio::join!(write, health, status).0
 }
 
 /// Whether `/health` says so in time.

@@ -3,6 +3,7 @@
 //! Owns: what is asked for, and where. Must not know: which faults there are. A newcomer's trap: no
 //! request is ever sent twice; a client whose request has an unknown fate goes on with another.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub struct Load {
     pub watchers: u32,
     /// How many hold leases.
     pub holders: u32,
-    /// Between two probes of a member.
+    /// Between two probes of a member; longer while it takes writes.
     pub probe_period: Duration,
     /// How long a connected majority may take to commit.
     pub bound: Duration,
@@ -93,6 +94,10 @@ pub(crate) struct Shared {
     pub(crate) give_up: Shutdown,
     /// A fault is about to strike, and should meet requests that are under way.
     pub(crate) rush: Arc<Notify>,
+    /// Something waits for the next probe of each member.
+    pub(crate) look: Arc<Notify>,
+    /// A connection to each member, with the session that it was made in.
+    connections: Arc<Mutex<BTreeMap<usize, (u64, Client)>>>,
     pub(crate) load: Load,
 }
 
@@ -111,12 +116,26 @@ impl Shared {
             stop: Shutdown::new(),
             give_up: Shutdown::new(),
             rush: Arc::default(),
+            look: Arc::default(),
+            connections: Arc::default(),
             load,
         }
     }
 
     pub(crate) async fn connect(&self, member: usize) -> Option<Client> {
-        connect(&self.endpoints[member]).await
+        let session = self.cluster.read().await.session(member);
+        let known = self.connections.lock().get(&member).filter(|it| it.0 == session).cloned();
+        if let Some((_, client)) = known {
+            return Some(client);
+        }
+        let client = connect(&self.endpoints[member]).await?;
+        self.connections.lock().insert(member, (session, client.clone()));
+        Some(client)
+    }
+
+    /// A request has failed: the next one makes a new connection.
+    pub(crate) fn disconnect(&self, member: usize) {
+        self.connections.lock().remove(&member);
     }
 
     pub(crate) async fn connect_any(&self, random: &mut StdRng) -> Option<Client> {
@@ -131,7 +150,7 @@ impl Shared {
     /// The members that showed `sign` to a probe that was sent after `since`.
     pub(crate) fn showing(&self, sign: Sign, since: u64) -> Vec<usize> {
         let seen = self.observations.lock();
-        seen.iter().filter(|it| it.called > since && it.sign == sign).map(|it| it.member).collect()
+        seen.iter().filter(|it| it.called >= since && it.sign == sign).map(|it| it.member).collect()
     }
 }
 
@@ -187,7 +206,10 @@ pub(crate) async fn client(shared: Shared, number: u32) {
 /// Compacts now and then until the run stops.
 pub(crate) async fn compactor(shared: Shared) {
     let mut random = generator(shared.load.seed, 2);
-    while shared.wait(Duration::from_millis(random.random_range(200..3000))).await {
+    while shared
+        .wait(shared.load.pace + Duration::from_millis(random.random_range(200..3000)))
+        .await
+    {
         // Often close to the last revision: that is where deletes and slow watchers are.
         let most = if random.random() { 5 } else { COMPACT_BEHIND_MAX };
         let revision = shared.seen.load(Ordering::Relaxed) - random.random_range(0..most);

@@ -17,7 +17,7 @@ use crate::{intercept, log, verdict};
 
 /// The schedule that a seed draws.
 pub fn schedule(seed: u64, span: Duration) -> Schedule {
-    Schedule::mixed(seed, [3, 5, 3, 1, 3, 5, 3, 3][seed as usize % 8], span)
+    Schedule::mixed(seed, [3, 5, 3, 1, 3, 3][seed as usize % 6], span)
 }
 
 /// Runs in the current directory, prints the verdict and exits.
@@ -72,8 +72,8 @@ fn simulate(seed: u64, schedule: &Schedule) -> Outcome {
     let workers = if random.random_ratio(1, 8) { 2 } else { 1 };
     let load = Load {
         clients: 3,
-        pace: Duration::from_millis(if random.random_ratio(1, 16) { 100 } else { 1200 }),
-        watchers: 3,
+        pace: Duration::from_millis(if random.random_ratio(1, 32) { 150 } else { 2500 }),
+        watchers: random.random_range(2..=3),
         holders: 2,
         probe_period: Duration::from_secs(1),
         ..Load::light(seed)

@@ -39,14 +39,14 @@ impl Schedule {
     /// of a start, a snapshot or a repair. Its waits under faults add up to `span`.
     pub fn mixed(seed: u64, members: usize, span: Duration) -> Self {
         let mut draw = Draw::new(seed, members);
-        let snapshot_count = draw.pick(&[60, 150, 400, 10_000]);
+        let snapshot_count = draw.pick(&[30, 60, 150, 10_000]);
         let mut calm = Duration::ZERO;
         while draw.waited() < span + calm {
             if draw.random.random() {
                 draw.steps.push(Step::Lease(draw.random.random_range(2..12)));
             }
             match draw.random.random_range(0..40) {
-                0 if snapshot_count < 100 => {
+                0 if snapshot_count < 50 => {
                     let hang = Step::HangInSnapshot(draw.victim());
                     draw.steps.extend([Step::FindLeader, hang, Step::Hold(5000), Step::Settle]);
                 }
@@ -60,6 +60,9 @@ impl Schedule {
                     }
                     draw.steps.push(Step::Settle);
                 }
+                9..14 => draw.crash_loop(),
+                14..17 if members > 1 => draw.bare_majority(),
+                17..22 if members > 1 => draw.link_matrix(),
                 _ => draw.episode(),
             }
         }
@@ -195,6 +198,51 @@ impl Draw {
             self.steps.push(Step::Hold(1000));
         }
         self.steps.push(Step::Settle);
+    }
+
+    /// Crashes in the middle of elections, which a slow disk or link draws out.
+    fn crash_loop(&mut self) {
+        self.steps.push(Step::FindLeader);
+        self.degradation();
+        let first = self.pick(&[Step::Kill(0), Step::Stop(0), Step::Disk(0, Disk::Full)]);
+        self.steps.push(first);
+        for _ in 0..self.random.random_range(1..4) {
+            let most_ms = self.pick(&[100, 600, 2000]);
+            self.wait(0, most_ms);
+            let hit = (0..self.members).filter(|_| self.random.random_ratio(3, 4));
+            self.steps.extend(hit.map(Step::Kill));
+            self.wait(0, 300);
+            self.steps.push(Step::Heal);
+        }
+        self.steps.push(Step::Settle);
+    }
+
+    /// Only a bare majority has the latest writes. It crashes, and a damaged one of it returns first.
+    fn bare_majority(&mut self) {
+        let absent = self.members / 2 + 1..self.members;
+        self.steps.push(Step::FindLeader);
+        self.steps.extend(absent.clone().map(Step::Kill));
+        self.wait(2000, 6000);
+        let loser = self.random.random_range(0..absent.start);
+        self.steps.extend((0..absent.start).filter(|it| *it != loser).map(Step::Kill));
+        self.damage(loser);
+        self.steps.extend(absent.map(Step::Start));
+        self.steps.extend([Step::Hold(5000), Step::Settle]);
+    }
+
+    /// Each pair of members gets links of its own; the leader's are the worst.
+    fn link_matrix(&mut self) {
+        self.steps.push(Step::FindLeader);
+        for one in 0..self.members {
+            for other in one + 1..self.members {
+                if self.random.random_ratio(if one == 0 { 3 } else { 1 }, 4) {
+                    let (from, to) = self.pick(&[(one, other), (other, one)]);
+                    let link = self.pick(&[Link::Cut, Link::Cut, Link::Cut, Link::Refused]);
+                    self.steps.push(Step::OneWay(vec![from], vec![to], link));
+                }
+            }
+        }
+        self.steps.extend([Step::Hold(self.random.random_range(5000..12_000)), Step::Settle]);
     }
 
     /// A fault of one member or of all, under which they must still work.
