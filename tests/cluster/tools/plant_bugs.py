@@ -1,0 +1,73 @@
+"""Puts the bugs of tests/simulation/bugs.toml into a copy of the store, and lets the simulation look for each."""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+BUGS: dict[str, dict[str, str]] = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())
+
+
+def planted() -> dict[str, str]:
+    """The text of each file that has a bug. KIJABI_BUG switches one on."""
+    files: dict[str, str] = {}
+    for name, bug in BUGS.items():
+        text = files.get(bug["file"]) or (ROOT / bug["file"]).read_text()
+        if text.count(bug["after"]) != 1:
+            raise LookupError(f"{name}: {bug['after']!r} must occur once in {bug['file']}")
+        code = bug["insert"].replace("BUG", f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")')
+        files[bug["file"]] = text.replace(bug["after"], f"{bug['after']} {code}")
+    return files
+
+
+def build(directory: Path) -> Path:
+    """With a target directory of its own, so that no other build can pick up a bug."""
+    source, target = directory / "source", directory / "target"
+    shutil.copytree(ROOT, source, symlinks=True, ignore=shutil.ignore_patterns(".git", "target"))
+    for name, text in planted().items():
+        (source / name).write_text(text)
+    environment = os.environ | {"CARGO_TARGET_DIR": str(target)}
+    subprocess.run([source / "scripts/simulate.sh", "0"], env=environment, check=True)
+    return target / "quick/kijabi-simulation"
+
+
+def search(program: Path, name: str, seeds: str) -> str | None:
+    """The first seed that fails with the bug, and its rule. It must pass without the bug."""
+    options = [f"--schedule={ROOT / BUGS[name]['schedule']}"] if "schedule" in BUGS[name] else []
+
+    def simulate(seeds: str, bug: str) -> subprocess.CompletedProcess[str]:
+        command = [str(program), seeds, "--fail-fast", *options]
+        return subprocess.run(command, env=os.environ | {"KIJABI_BUG": bug}, capture_output=True, text=True)
+
+    failure = re.search(r"^seed (\d+) FAILED: (.{0,100})", simulate(seeds, name).stdout, re.MULTILINE)
+    if failure and simulate(failure[1], "").returncode:
+        sys.exit(f"seed {failure[1]} fails without any bug")
+    return f"seed {failure[1]}, {failure[2]}" if failure else None
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("bugs", nargs="*", default=list(BUGS), help="default: all")
+    parser.add_argument("--seeds", default="0..1000", help="default: %(default)s")
+    parser.add_argument("--program", type=Path, help="a simulation that was built with the bugs")
+    arguments = parser.parse_args()
+    if unknown := set(arguments.bugs) - set(BUGS):
+        parser.error(f"no such bug: {', '.join(sorted(unknown))}")
+    missed = False
+    with tempfile.TemporaryDirectory(prefix="kijabi-bugs-", dir="/var/tmp") as directory:
+        program = arguments.program or build(Path(directory))
+        for name in arguments.bugs:
+            found = search(program, name, arguments.seeds)
+            print(f"{name}: {found or 'NOT FOUND'}", flush=True)
+            missed |= not found
+    sys.exit(missed)
+
+
+if __name__ == "__main__":
+    main()
