@@ -103,8 +103,11 @@ impl Survey {
             voters.values().flatten().chain(&self.contacts.urls).cloned().collect();
         self.contacts.urls = known.into_iter().collect();
         let asked = voters.into_iter().map(|(id, urls)| {
-            let link = self.peers.link(id, &urls);
-            async move { (id, link.position(own, limit).await.ok()) }
+            let (link, activity) = (self.peers.link(id, &urls), self.peers.activity());
+            async move {
+                let position = link.position(own, limit).await;
+                (id, position.inspect_err(|status| activity.refused(id, status)).ok())
+            }
         });
         Ok(join_all(asked).await.into_iter().collect())
     }
