@@ -19,6 +19,8 @@ use crate::identity::{self, Identity, IdentityError};
 
 /// How long one URL may take to answer a member that joins, etcd's.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may then take to confirm its answer with a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the others may take to answer a member that believes the cluster to be new. If they
 /// are new themselves, they do not answer.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -101,21 +103,25 @@ pub(crate) fn others(members: &BTreeMap<String, Vec<String>>, own: &str) -> Vec<
     urls
 }
 
-/// The first answer counts.
+/// The first answer that a quorum confirms, or else the first of all. A member that lags may still
+/// list the one that this member replaces.
 async fn ask(urls: &[String], remote: &Remote) -> Result<MembersResponse, IdentityError> {
-    let failed = |why: &str| wrong(format!("cannot fetch cluster info from peer urls: {why}"));
-    for url in urls {
-        match remote.members(std::slice::from_ref(url), 0, JOIN_TIMEOUT).await {
+    let mut first = Err("could not retrieve cluster information from the given URLs");
+    for url in urls.chunks(1) {
+        match remote.members(url, 0, JOIN_TIMEOUT).await {
             Ok(answer) if answer.members.is_empty() => {
-                return Err(failed("failed to get raft cluster member(s) from the given URLs"));
+                first = first.or(Err("failed to get raft cluster member(s) from the given URLs"));
             }
-            Ok(answer) => return Ok(answer),
+            Ok(answer) => match remote.current_members(url, CONFIRM_TIMEOUT).await {
+                Ok(current) => return Ok(current),
+                Err(_) => first = first.or(Ok(answer)),
+            },
             Err(status) => {
-                tracing::warn!(address = %url, %status, "failed to get cluster response");
+                tracing::warn!(address = %url[0], %status, "failed to get cluster response");
             }
         }
     }
-    Err(failed("could not retrieve cluster information from the given URLs"))
+    first.map_err(|why| wrong(format!("cannot fetch cluster info from peer urls: {why}")))
 }
 
 /// Matches the members by their URLs, and returns the id of the one with `own`.

@@ -25,6 +25,9 @@ use crate::replication::peer::client::{call, never_sent, versioned};
 use crate::replication::peer::connect::{Dial, Patience, channel};
 use crate::status::EtcdError;
 
+/// With this header, the list of members is a linearizable read. Version 0.1.0 ignores it.
+const LINEARIZABLE: &str = "x-kijabi-linearizable";
+
 /// The way to other members by their URLs alone. Cloning shares.
 #[derive(Clone)]
 pub(crate) struct Remote {
@@ -56,6 +59,17 @@ impl Remote {
     ) -> Result<wire::MembersResponse, Status> {
         let request = wire::MembersRequest { member_id: asking };
         call(limit, self.client(urls).members(versioned(Request::new(request)))).await
+    }
+
+    /// Who the members are now. The member at `urls` needs a quorum to tell.
+    pub(super) async fn current_members(
+        &self,
+        urls: &[String],
+        limit: Duration,
+    ) -> Result<wire::MembersResponse, Status> {
+        let mut request = versioned(Request::new(wire::MembersRequest::default()));
+        request.metadata_mut().insert(LINEARIZABLE, 1.into());
+        call(limit, self.client(urls).members(request)).await
     }
 
     /// Has the leader make a change.
@@ -172,6 +186,9 @@ impl Membership for MembershipPort {
         request: Request<wire::MembersRequest>,
     ) -> Result<Response<wire::MembersResponse>, Status> {
         let store = self.0.store();
+        if request.metadata().contains_key(LINEARIZABLE) {
+            store.read_barrier().await?;
+        }
         let asking = request.get_ref().member_id;
         let machine = store.machine().read();
         let members = machine.members().into_iter().map(to_wire).collect();
