@@ -14,8 +14,16 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 
 #[test]
 fn one_three_and_five_members_keep_the_rules() {
-    let (passed, text) = simulate(&["1..5", "--seconds=20"]);
-    assert!(passed && text.contains("4 passed"), "{text}");
+    let (passed, text) = simulate(&["1..7"]);
+    assert!(passed && text.contains("6 passed"), "{text}");
+}
+
+#[test]
+fn the_fixed_schedules_keep_the_rules() {
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/schedules")).unwrap() {
+        let (passed, text) = simulate(&["1", "--schedule", file.unwrap().path().to_str().unwrap()]);
+        assert!(passed, "{text}");
+    }
 }
 
 #[test]
