@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use futures::future::{join_all, try_join_all};
 use kijabi_common::tasks::Shutdown;
+use kijabi_server::config::Options;
 use kijabi_server::{Config, Member, embed};
 
 use crate::process::component;
@@ -40,7 +41,10 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
 
 impl Local {
     async fn serve(&self, dir: &Path, stop: Shutdown) -> anyhow::Result<()> {
-        let starts = (0..self.members).map(|number| Member::start(self.config(dir, number)));
+        let mut options = Options::default();
+        options.compact_near_quota = true;
+        let starts = (0..self.members)
+            .map(|number| Member::start_with(self.config(dir, number), options.clone()));
         let members = tokio::select! {
             () = stop.wait() => return Ok(()),
             members = try_join_all(starts) => members?,
@@ -66,7 +70,6 @@ impl Local {
             listen_peer_urls: vec![peer(number)],
             initial_advertise_peer_urls: vec![peer(number)],
             initial_cluster: all.join(","),
-            compact_near_quota: true,
             ..embed::config(dir.join(format!("m{number}")))
         }
     }

@@ -72,11 +72,11 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
         });
     }
     // Before anything is changed: a wrong flag or a folder with data ends it here.
-    check_folder(&parse(&replace.flags, &[])?)?;
+    check_folder(&parse(&replace.flags, &[])?.0)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let successor = runtime.block_on(exchange(&access, &replace))?;
     drop(runtime);
-    let config = parse(&replace.flags, &successor.flags())?;
+    let (config, options) = parse(&replace.flags, &successor.flags())?;
     kijabi_server::logging::init(&config)?;
     component::run(|shutdown| async move {
         let promoting = async {
@@ -86,20 +86,20 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
             std::future::pending::<anyhow::Result<()>>().await
         };
         tokio::select! {
-            ended = run::store::serve(config, shutdown) => ended,
+            ended = run::store::serve(config, options, shutdown) => ended,
             never = promoting => never,
         }
     })
 }
 
-fn parse(flags: &[String], more: &[String]) -> anyhow::Result<Config> {
+fn parse(flags: &[String], more: &[String]) -> anyhow::Result<(Config, config::Options)> {
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into()));
     let is_file = |flag: &String| flag.trim_start_matches('-').starts_with("config-file");
     ensure!(!flags.iter().any(is_file), "--config-file is not supported here; pass etcd's flags");
-    match config::parse(flags.iter().chain(more).cloned(), environment)? {
-        Parsed::Run(config) => Ok(*config),
-        Parsed::Version | Parsed::Help => bail!("the flags do not start a member"),
+    match config::parse_with_options(flags.iter().chain(more).cloned(), environment)? {
+        (Parsed::Run(config), options) => Ok((*config, options)),
+        (Parsed::Version | Parsed::Help, _) => bail!("the flags do not start a member"),
     }
 }
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
-use kijabi_server::config::{self, Config, Parsed};
+use kijabi_server::config::{self, Config, Options, Parsed};
 use kijabi_server::logging::LogError;
 use kijabi_server::{Member, StartError};
 
@@ -24,16 +24,16 @@ pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
     let arguments = arguments.iter().map(|argument| argument.to_string_lossy().into_owned());
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into()));
-    let config = match config::parse(arguments, environment) {
-        Ok(Parsed::Run(config)) => *config,
-        Ok(Parsed::Version) => return print(config::VERSION_TEXT),
-        Ok(Parsed::Help) => return print(&config::help_text()),
+    let (config, options) = match config::parse_with_options(arguments, environment) {
+        Ok((Parsed::Run(config), options)) => (*config, options),
+        Ok((Parsed::Version, _)) => return print(config::VERSION_TEXT),
+        Ok((Parsed::Help, _)) => return print(&config::help_text()),
         Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(2);
         }
     };
-    match if dry.is_empty() { run(config) } else { component::run(|_| dry_run(config)) } {
+    match if dry.is_empty() { run(config, options) } else { component::run(|_| dry_run(config)) } {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let start = error.downcast_ref::<StartError>();
@@ -65,19 +65,23 @@ async fn dry_run(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(config: Config) -> anyhow::Result<()> {
+fn run(config: Config, options: Options) -> anyhow::Result<()> {
     kijabi_server::logging::init(&config)?;
-    component::run(|shutdown| serve(config, shutdown))
+    component::run(|shutdown| serve(config, options, shutdown))
 }
 
 /// Runs a member until it is told to stop, or stops itself.
 // Differs from etcd: a stop that a signal asked for is exit code 0. etcd ends by that signal, unless
 // it is the first process.
-pub(crate) async fn serve(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
+pub(crate) async fn serve(
+    config: Config,
+    options: Options,
+    shutdown: Shutdown,
+) -> anyhow::Result<()> {
     let member = tokio::select! {
         // It may wait long for the other members.
         () = shutdown.wait() => return Ok(()),
-        member = Member::start(config) => member?,
+        member = Member::start_with(config, options) => member?,
     };
     kijabi_server::notify::ready(std::env::var_os("NOTIFY_SOCKET").as_deref());
     let ended = tokio::select! {

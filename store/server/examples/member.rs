@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use kijabi_server::config::{Parsed, VERSION_TEXT, help_text, parse};
+use kijabi_server::config::{Parsed, VERSION_TEXT, help_text, parse_with_options};
 use kijabi_server::{Member, logging, memory, notify};
 
 /// The binary's own allocator.
@@ -17,13 +17,13 @@ fn main() -> ExitCode {
 
 #[tokio::main]
 async fn run() -> ExitCode {
-    let config = match parse(std::env::args().skip(1), std::env::vars()) {
-        Ok(Parsed::Run(config)) => *config,
-        Ok(Parsed::Version) => {
+    let (config, options) = match parse_with_options(std::env::args().skip(1), std::env::vars()) {
+        Ok((Parsed::Run(config), options)) => (*config, options),
+        Ok((Parsed::Version, _)) => {
             print!("{VERSION_TEXT}");
             return ExitCode::SUCCESS;
         }
-        Ok(Parsed::Help) => {
+        Ok((Parsed::Help, _)) => {
             print!("{}", help_text());
             return ExitCode::SUCCESS;
         }
@@ -36,7 +36,7 @@ async fn run() -> ExitCode {
         eprintln!("{error}");
         return ExitCode::from(2);
     }
-    let member = match Member::start(config).await {
+    let member = match Member::start_with(config, options).await {
         Ok(member) => member,
         Err(error) => {
             eprintln!("{error}");

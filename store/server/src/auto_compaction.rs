@@ -127,15 +127,10 @@ impl Schedule {
     }
 }
 
-/// Compacts as configured, while this member leads.
-pub(crate) async fn run(store: Store) {
-    tokio::join!(near_quota(&store), by_schedule(&store));
-}
-
 /// `--compact-near-quota`: makes room from 80% of the quota on.
-async fn near_quota(store: &Store) {
+pub(crate) async fn near_quota(store: &Store) {
     let quota = store.config().quota_bytes;
-    if quota == 0 || !store.config().compact_near_quota {
+    if quota == 0 {
         return;
     }
     let size = || store.machine().read().live_bytes();
@@ -180,7 +175,8 @@ async fn shrink_to(store: &Store, bytes: u64) -> Result<(), Error> {
     }
 }
 
-async fn by_schedule(store: &Store) {
+/// Compacts as configured, while this member leads.
+pub(crate) async fn run(store: Store) {
     let started = clock::now();
     let Some(mut schedule) = Schedule::of(store.config().auto_compaction, Duration::ZERO) else {
         return;

@@ -72,10 +72,11 @@ fn first_format() -> u32 {
 
 /// The members of a new cluster by id.
 pub(crate) fn first_members(config: &Config) -> BTreeMap<u64, Peer> {
+    let is_discovered = crate::config::discovery::is_discovered(config);
     let members = config.initial_members().into_iter().map(|(name, peer_urls)| {
         let id = member_id(&peer_urls, &config.initial_cluster_token);
         // SRV records have no names, and the first entry must be the same on all members.
-        let name = if config.discovery_srv.is_empty() { name } else { String::new() };
+        let name = if is_discovered { String::new() } else { name };
         (id, Peer { name, peer_urls, learner: false })
     });
     members.collect()

@@ -47,7 +47,8 @@ pub(super) fn finish(mut draft: Draft) -> Result<Config, String> {
 }
 
 fn discovery(draft: &mut Draft) -> Result<(), String> {
-    let Config { discovery_srv, initial_cluster, data_dir, .. } = &draft.config;
+    let Config { initial_cluster, data_dir, .. } = &draft.config;
+    let discovery_srv = &draft.options.discovery_srv;
     if !discovery_srv.is_empty() && !["", DEFAULT_INITIAL_CLUSTER].contains(&&**initial_cluster) {
         return Err("multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"".into());
     }

@@ -3,17 +3,17 @@
 use kijabi_base::{clock, tasks};
 
 use super::resolve::{NAME_TIMEOUT, RETRY_INTERVAL, spelling};
-use super::{Config, dns};
+use super::{Config, Options, dns};
 
 /// Fills in `initial_cluster`. A member that has served, as Kijabi or etcd, knows the others.
-pub(crate) async fn complete(mut config: Config) -> Result<Config, String> {
+pub(crate) async fn complete(mut config: Config, options: &Options) -> Result<Config, String> {
     let has = |file: &str| config.data_dir.join("member").join(file).exists();
-    if config.discovery_srv.is_empty() || has("peers") || has("snap/db") {
+    if options.discovery_srv.is_empty() || has("peers") || has("snap/db") {
         return Ok(config);
     }
     let deadline = clock::now() + NAME_TIMEOUT;
     config.initial_cluster = loop {
-        match members(&config).await {
+        match members(&config, options).await {
             Ok(members) => break members,
             Err(error) if clock::now() > deadline => return Err(error),
             Err(error) => tracing::warn!(error, "failed to resolve during SRV discovery"),
@@ -24,9 +24,14 @@ pub(crate) async fn complete(mut config: Config) -> Result<Config, String> {
     Ok(config)
 }
 
+/// Whether `initial_cluster` is from SRV records, which give a member its URL as its name.
+pub(crate) fn is_discovered(config: &Config) -> bool {
+    config.initial_members().keys().any(|name| name.contains("://"))
+}
+
 // Differs from etcd: a target whose name does not resolve yet is a member all the same.
-async fn members(config: &Config) -> Result<String, String> {
-    let (domain, suffix) = (&config.discovery_srv, &config.discovery_srv_name);
+async fn members(config: &Config, options: &Options) -> Result<String, String> {
+    let (domain, suffix) = (&options.discovery_srv, &options.discovery_srv_name);
     let dash = if suffix.is_empty() { "" } else { "-" };
     let (mut urls, mut failure) = (Vec::new(), String::new());
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {

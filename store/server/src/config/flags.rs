@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::settings::Notice;
+use super::settings::{Notice, Options};
 use super::table::{self, Draft, Effect, FlagType, Old};
 use super::values::parse_bool;
 use super::{Config, check, environment, file};
@@ -27,8 +27,23 @@ pub enum Parsed {
 #[error("{0}")]
 pub struct UsageError(pub(super) String);
 
-/// Parses a command line (without the program's name) and an environment.
+/// Parses a command line (without the program's name) and an environment. Flags that belong to
+/// [`Options`] are an error.
 pub fn parse<A, E>(args: A, env: E) -> Result<Parsed, UsageError>
+where
+    A: IntoIterator<Item = String>,
+    E: IntoIterator<Item = (String, String)>,
+{
+    let (parsed, options) = parse_with_options(args, env)?;
+    if options != Options::default() {
+        let why = "this program supports neither --discovery-srv nor --compact-near-quota";
+        return Err(UsageError(why.into()));
+    }
+    Ok(parsed)
+}
+
+/// [`parse`] for all flags.
+pub fn parse_with_options<A, E>(args: A, env: E) -> Result<(Parsed, Options), UsageError>
 where
     A: IntoIterator<Item = String>,
     E: IntoIterator<Item = (String, String)>,
@@ -38,7 +53,7 @@ where
     let mut file = None;
     for argument in split(args)? {
         match argument {
-            Argument::Help => return Ok(Parsed::Help),
+            Argument::Help => return Ok((Parsed::Help, draft.options)),
             Argument::Flag(name, value) if name == "version" => {
                 version = boolean("version", &value)?;
             }
@@ -52,7 +67,7 @@ where
         }
     }
     if version {
-        return Ok(Parsed::Version);
+        return Ok((Parsed::Version, draft.options));
     }
     let env: BTreeMap<String, String> =
         env.into_iter().filter(|(name, _)| name.starts_with(environment::PREFIX)).collect();
@@ -70,7 +85,8 @@ where
             return Err(UsageError(why.into()));
         }
     }
-    Ok(Parsed::Run(Box::new(check::finish(draft).map_err(UsageError)?)))
+    let options = draft.options.clone();
+    Ok((Parsed::Run(Box::new(check::finish(draft).map_err(UsageError)?)), options))
 }
 
 /// Go's line for a wrong value on a command line.

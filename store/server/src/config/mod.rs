@@ -27,12 +27,12 @@ use std::time::Duration;
 
 use kijabi_base::limits;
 
-pub use flags::{Parsed, UsageError, parse};
+pub use flags::{Parsed, UsageError, parse, parse_with_options};
 pub use gates::FeatureGates;
 pub use help::{FORMS, FlagHelp, flag_help, help_text};
 pub use settings::{
-    AutoCompaction, KeepAlive, LogSettings, Notice, Rotation, SocketOptions, TlsFiles, TlsLimits,
-    TlsVersion,
+    AutoCompaction, KeepAlive, LogSettings, Notice, Options, Rotation, SocketOptions, TlsFiles,
+    TlsLimits, TlsVersion,
 };
 pub(crate) use values::parse_duration;
 
@@ -43,7 +43,7 @@ pub const ETCD_VERSION: &str = "3.6.14";
 pub const VERSION_TEXT: &str =
     concat!("etcd Version: 3.6.14\nKijabi Version: ", env!("CARGO_PKG_VERSION"), "\n");
 
-/// A member's configuration.
+/// A member's configuration. Callers write it as a literal, so new settings go into [`Options`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The member's human-readable name (`--name`).
@@ -70,10 +70,6 @@ pub struct Config {
     pub initial_cluster_existing: bool,
     /// What keeps clusters apart that were started alike (`--initial-cluster-token`).
     pub initial_cluster_token: String,
-    /// The domain whose SRV records name the first members. Empty = none.
-    pub discovery_srv: String,
-    /// A suffix of the service's name in those records.
-    pub discovery_srv_name: String,
     /// Extra URLs that answer `/metrics` and the health paths.
     pub listen_metrics_urls: Vec<String>,
     /// Time between a leader's heartbeats.
@@ -110,8 +106,6 @@ pub struct Config {
     pub pre_vote: bool,
     /// When old revisions are compacted without being asked.
     pub auto_compaction: AutoCompaction,
-    /// Whether old revisions are also compacted when the database nears its quota.
-    pub compact_near_quota: bool,
     /// Certificates of the client listeners.
     pub client_tls: TlsFiles,
     /// Certificates of the peer listeners and of connections to other members.
@@ -171,8 +165,6 @@ impl Default for Config {
             initial_cluster: String::new(),
             initial_cluster_existing: false,
             initial_cluster_token: "etcd-cluster".into(),
-            discovery_srv: String::new(),
-            discovery_srv_name: String::new(),
             listen_metrics_urls: Vec::new(),
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
@@ -191,7 +183,6 @@ impl Default for Config {
             strict_reconfig_check: true,
             pre_vote: true,
             auto_compaction: AutoCompaction::Off,
-            compact_near_quota: false,
             client_tls: TlsFiles::default(),
             peer_tls: TlsFiles::default(),
             tls: TlsLimits::default(),

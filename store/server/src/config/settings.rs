@@ -6,6 +6,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Further settings, for [`crate::Member::start_with`]. Begin with the default and set its fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Options {
+    /// The domain whose SRV records name the first members. Empty = none.
+    pub discovery_srv: String,
+    /// A suffix of the service's name in those records.
+    pub discovery_srv_name: String,
+    /// Whether old revisions are also compacted when the database nears its quota.
+    pub compact_near_quota: bool,
+}
+
 /// When old revisions are compacted without being asked (`--auto-compaction-*`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AutoCompaction {

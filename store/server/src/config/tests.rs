@@ -10,7 +10,7 @@ use super::*;
 fn run(args: &[&str], env: &[(&str, &str)]) -> Result<Config, String> {
     let args = args.iter().map(|arg| (*arg).to_owned());
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    match parse(args, env) {
+    match parse_with_options(args, env).map(|(parsed, _)| parsed) {
         Ok(Parsed::Run(config)) => Ok(*config),
         Ok(other) => Err(format!("{other:?}")),
         Err(error) => Err(error.to_string()),

@@ -18,7 +18,8 @@ pub use self::cause::StartError;
 
 use self::cause::Cause;
 use self::running::{Addresses, Running};
-use crate::config::Config;
+use crate::auto_compaction;
+use crate::config::{Config, Options, discovery};
 use crate::error::Error;
 use crate::fatal::MemberError;
 use crate::files::FilesError;
@@ -54,26 +55,32 @@ pub struct Vitals {
 impl Member {
     /// Starts a member and returns once it serves.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::start_boxed(config).await
+        Self::start_with(config, Options::default()).await
+    }
+
+    /// [`Member::start`] with further settings.
+    pub async fn start_with(config: Config, options: Options) -> Result<Self, StartError> {
+        Self::start_boxed(config, options).await
     }
 
     /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
     fn start_boxed(
         config: Config,
+        options: Options,
     ) -> futures::future::BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_here(config))
+        Box::pin(Self::start_here(config, options))
     }
 
-    async fn start_here(config: Config) -> Result<Self, StartError> {
+    async fn start_here(config: Config, options: Options) -> Result<Self, StartError> {
         let stop = Shutdown::new();
-        let config = crate::config::discovery::complete(config).await.map_err(Cause::Discovery)?;
+        let config = discovery::complete(config, &options).await.map_err(Cause::Discovery)?;
         let running = start_or_repair(&config, None, &stop).await?;
         let store = Arc::new(Mutex::new(Some(running.store().clone())));
         let (end, ended) = watch::channel(None);
         let addresses = running.addresses.clone();
         let member = Self { addresses, stop: stop.clone(), ended, store: Arc::clone(&store) };
         tasks::spawn("member", async move {
-            end.send_replace(Some(supervise(running, &stop, &store).await));
+            end.send_replace(Some(supervise(running, &options, &stop, &store).await));
         });
         Ok(member)
     }
@@ -168,15 +175,23 @@ async fn repair(config: &Config, why: String, stop: &Shutdown) -> Result<(), Cau
 /// Runs a member until it is told to stop, or fails in a way that no repair mends.
 async fn supervise(
     mut running: Running,
+    options: &Options,
     stop: &Shutdown,
     current: &Mutex<Option<Store>>,
 ) -> Result<(), MemberError> {
     let config = Config { force_new_cluster: false, ..running.config.clone() };
     loop {
+        let compacting = async {
+            if options.compact_near_quota {
+                auto_compaction::near_quota(running.store()).await;
+            }
+            std::future::pending().await
+        };
         let failure = tokio::select! {
             biased;
             () = stop.wait() => None,
             why = running.fatal.wait() => Some(why),
+            never = compacting => never,
         };
         current.lock().take();
         let damage = running.stop().await;

@@ -27,7 +27,7 @@ pub(super) const FLAGS: &[Flag] = &[
         |d, v| set(&mut d.compaction_mode, v.to_owned())),
     flag("compact-near-quota", "false",
         "Compact the oldest revisions when the database reaches 80% of its quota (not in etcd).", FlagType::Bool,
-        |d, v| set(&mut d.config.compact_near_quota, parse_bool(v)?)),
+        |d, v| set(&mut d.options.compact_near_quota, parse_bool(v)?)),
 ];
 
 const NO_DISCOVERY: &str = "the first members are named by --initial-cluster or --discovery-srv; there is no discovery service";
@@ -63,7 +63,7 @@ pub(super) const DISCOVERY: &[Flag] = &[
     flag("discovery-proxy", "", "HTTP proxy to a discovery service of API v2.", FlagType::Text, |_, _| Ok(()))
         .refused(NO_DISCOVERY),
     flag("discovery-srv", "", "Domain whose SRV records name the first members.", FlagType::Text,
-        |d, v| set(&mut d.config.discovery_srv, v.to_owned())),
+        |d, v| set(&mut d.options.discovery_srv, v.to_owned())),
     flag("discovery-srv-name", "", "Suffix of the service's name in those records.", FlagType::Text,
-        |d, v| set(&mut d.config.discovery_srv_name, v.to_owned())),
+        |d, v| set(&mut d.options.discovery_srv_name, v.to_owned())),
 ];

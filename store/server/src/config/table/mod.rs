@@ -10,7 +10,7 @@ mod monitoring;
 mod old;
 mod security;
 
-use super::settings::{AutoCompaction, Notice};
+use super::settings::{AutoCompaction, Notice, Options};
 use super::values::{parse_duration, parse_signed, parse_unsigned};
 use super::{Config, DEFAULT_PEER_URL};
 use std::collections::BTreeSet;
@@ -102,6 +102,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Flag> {
 #[derive(Debug)]
 pub(super) struct Draft {
     pub(super) config: Config,
+    pub(super) options: Options,
     /// The flags that were given, in whatever way, by their own names, old ones included.
     pub(super) given: BTreeSet<String>,
     pub(super) data_dir: Option<PathBuf>,
@@ -124,6 +125,7 @@ impl Default for Draft {
             Config { listen_peer_urls: vec![DEFAULT_PEER_URL.into()], ..Config::default() };
         Self {
             config,
+            options: Options::default(),
             given: BTreeSet::new(),
             data_dir: None,
             refused: None,
