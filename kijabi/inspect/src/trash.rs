@@ -55,7 +55,7 @@ impl Contents {
         self.retention_seconds > 0
     }
 
-    /// The version of a Secret that the write at `revision` replaced.
+    /// The newest version of a Secret from before the write at `revision`.
     pub(crate) fn secret_before(
         &self,
         namespace: &str,

@@ -79,7 +79,7 @@ def test_a_kept_secret_is_encrypted_and_only_for_its_own_tenant(servers, tmp_pat
     api.namespaces.replace("shop/finalize", api.namespaces.get("shop") | {"spec": {}})
     api.namespaces.create(named("shop"))
     assert kept(alice) == [] and refused(alice.get, "/history/trash", **it).code == 404
-    eventually(lambda: sh("kijabi undo secret/db -y"))
+    has(eventually(lambda: sh("kijabi undo secret/db -y")), "namespace/shop was created again since")
     assert api.secrets.get("db")["data"] == {"a": VALUE}
 
 
@@ -104,6 +104,51 @@ def test_an_existing_cluster_keeps_nothing_until_it_is_told_to(servers, tmp_path
     assert [it["name"] for it in kept(api)] == ["two"]
     sh("kijabi trash --keep 0 -y")
     assert kept(api) == []
+
+
+def test_an_older_password_never_stands_in_for_an_expired_one(servers, tmp_path):
+    api = servers.apiserver(f"--history-dir={servers.directory}/history").within("default")
+    sh = Shell(api.kubeconfig, tmp_path)
+    api.get("/history")
+    api.secrets.create(named("db", stringData={"a": "revoked"}))
+    api.secrets.patch("db", {"data": {"a": VALUE}})
+    sh("kijabi trash --keep 1s")
+    sh("kubectl delete secret/db")
+    eventually(lambda: len(kept(api)) == 1)
+    has(sh("kijabi undo -y"), "secret/db cannot be restored")
+    has(sh.fails("kijabi undo secret/db -y"), "expired")
+    assert api.secrets.names() == []
+
+
+@pytest.mark.parametrize("resource", ["secrets", pytest.param("*.*", marks=pytest.mark.long)])
+def test_kept_secrets_need_the_key_that_encrypted_them_at_rest(servers, tmp_path, resource):
+    store = servers.store()
+
+    def start(*names):
+        keys = [{"name": it, "secret": base64.b64encode(it.encode() * 8).decode()} for it in names]
+        config = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration"}
+        config["resources"] = [{"resources": [resource], "providers": [{"aesgcm": {"keys": keys}}]}]
+        flag = "--encryption-provider-config=" + servers.file("keys", config)
+        api = servers.apiserver(flag, f"--history-dir={servers.directory}/history", store=store)
+        api.get("/history")
+        return api.within("default"), Shell(api.kubeconfig, tmp_path / "-".join(names))
+
+    api, sh = start("old")
+    discard(api, "one")
+    discard(api, "two")
+    api.secrets.create(named("db", stringData={"a": "revoked"}))
+    api.secrets.patch("db", {"data": {"a": VALUE}})
+    api.get("/history")
+    stop(api.process)
+    api, sh = start("new", "old")
+    sh("kijabi undo secret/one -y")
+    # Taking back a rewrite under the new key must not take back the edit before it.
+    sh("kubectl replace -f -", sh("kubectl get secret/db -o json"))
+    sh("kijabi undo -y")
+    assert [it["data"] for it in api.secrets.list()] == [{"a": VALUE}] * 2
+    if resource == "secrets":
+        stop(api.process)
+        has(start("new")[1].fails("kijabi undo secret/two -y"), "the key that encrypted two is gone")
 
 
 @pytest.mark.long

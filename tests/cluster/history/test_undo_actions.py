@@ -165,3 +165,54 @@ def test_the_plan_names_rights_finished_work_and_what_is_lost(hollow, sh):
     has(text, "secret/db cannot be restored: expired", "does not run again: job/migrate")
     has(text, "gives rights back: clusterrole/admin to user/mallory", "job/import had not finished")
     assert hollow.jobs.names() == ["import"]
+
+
+@pytest.mark.parametrize("subject", ["secret/db", "namespace/{}"])
+def test_a_secret_with_a_finalizer_comes_back(hollow, sh, subject):
+    secret = {"metadata": {"name": "db", "finalizers": ["example.com/in-use"]}, "data": {"a": "eA=="}}
+    hollow.secrets.create(secret)
+    sh(f"kubectl delete {subject.format(hollow.namespace)} --wait=false")
+    hollow.secrets.wait("db", lambda it: it["metadata"]["deletionTimestamp"])
+    sh("kijabi undo -y")
+    back = hollow.secrets.get("db")
+    assert back["data"] == secret["data"] and "deletionTimestamp" not in back["metadata"]
+
+
+def test_a_finished_custom_resource_and_a_dependent_that_hangs(hollow, sh):
+    (tasks,) = crds.install(hollow, crds.definition(hollow, "Chore"))
+    tasks.create(named("restore", status={"completionTimestamp": "2026-01-01T00:00:00Z"}))
+    uid = tasks.create(named("open"))["metadata"]["uid"]
+    owner = typed(tasks.api_version, tasks.kind, {"name": "open", "uid": uid})
+    hollow.configmaps.create(
+        {"metadata": {"name": "held", "ownerReferences": [owner], "finalizers": ["example.com/a"]}}
+    )
+    sh("kubectl delete chores --all")
+    hollow.configmaps.wait("held", lambda it: it["metadata"]["deletionTimestamp"])
+    text = has(sh("kijabi undo -y"), "does not run again: chore/restore", "held is still being deleted")
+    assert tasks.names() == ["open"]
+    follow(sh, text, "kijabi undo configmap/")
+    assert "deletionTimestamp" not in hollow.configmaps.get("held")["metadata"]
+
+
+def test_an_upgrade_that_grew_a_claim(hollow, sh):
+    hollow.storageclasses.create(
+        named(hollow.namespace, provisioner="example.com/disk", allowVolumeExpansion=True)
+    )
+    static_volume(hollow)
+    small, large = (
+        typed("v1", "PersistentVolumeClaim", claim("data", size, storageClassName=hollow.namespace))
+        for size in ("1Mi", "1Ti")
+    )
+    sh(APPLY, listed([small]))
+    volume_of(hollow, "data")
+    sh(APPLY, listed([large, typed("v1", "ConfigMap", named("new"))]))
+    has(sh("kijabi undo -y"), "cannot shrink", "configmap/new deleted")
+
+
+def test_no_database_starts_on_claims_that_could_not_be_examined(hollow, sh):
+    sh("kubectl create clusterrole deployer --verb=* --resource=deployments,statefulsets")
+    ci = editor(hollow, sh, "ci", "deployer")
+    hollow.statefulsets.create(workload("db", NOWHERE, volumeClaimTemplates=[claim("data")]))
+    sh("kubectl delete sts,pvc --all")
+    has(ci.fails("kijabi undo sts/db -y"), "claims were not examined", "--allow-empty-volumes")
+    assert hollow.statefulsets.names() == []

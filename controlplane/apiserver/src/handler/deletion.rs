@@ -79,6 +79,10 @@ impl Handlers {
                     }
                 },
             };
+            if !options.dry_run {
+                // Undo asks for the version before the mark; finalizers may delay the removal.
+                self.keep_secret(call, &stored.object, true).await?;
+            }
             let written = self.mark(call, name, object, stored.revision, options.dry_run).await?;
             present = match written {
                 Err(now) => now,

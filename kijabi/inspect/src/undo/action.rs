@@ -115,6 +115,7 @@ impl Planner<'_> {
                 }
             }
         }
+        self.name_new_tenants(moment::shifted(start.time, -1)).await;
         self.finish().await
     }
 

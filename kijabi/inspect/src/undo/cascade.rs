@@ -10,6 +10,7 @@ use super::earlier::Earlier;
 use super::essence::{self, begins_deletion};
 use super::plan::is_left_out;
 use super::planner::Planner;
+use super::secrets;
 use crate::objects::{self, meta};
 use crate::past::{Changes, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};
@@ -70,16 +71,7 @@ impl Planner<'_> {
         ];
         self.plan.notes.extend(notes.into_iter().filter(|it| it.0 > 0).map(|it| it.1));
         self.secrets_of(name, earlier.time).await?;
-        self.undefined(name, earlier.time).await?;
-        let now = self.session.find(&namespace.path()).await?;
-        if self.plan.steps() > 0
-            && now.is_some_and(|it| meta(&it, "uid") != meta(&earlier.object, "uid"))
-        {
-            self.plan.notes.push(format!(
-                "{namespace} was created again since: whoever has rights in it now gets all this"
-            ));
-        }
-        Ok(())
+        self.undefined(name, earlier.time).await
     }
 
     /// Whether it had ended, or is a Job that completed in the time that it had left.
@@ -135,14 +127,17 @@ impl Planner<'_> {
         target: &Target,
         revision: i64,
     ) -> anyhow::Result<Option<Value>> {
-        let item = self.plan.trash.secret_before(&target.namespace, &target.name, revision);
-        let Some(path) = item.map(crate::trash::Item::path) else { return Ok(None) };
-        match self.session.get(&path).await {
+        let reading = async {
+            let item = secrets::replaced(self.session, &self.plan.trash, target, revision).await?;
+            let Some(item) = item else { return Ok(None) };
+            self.session.get(&item.path()).await.map(Some)
+        };
+        match reading.await {
             Err(error) if matches!(code_of(&error), Some(403 | 404 | 410)) => {
                 self.plan.leave(format!("{target} cannot be taken from the trash: {error}"));
                 Ok(None)
             }
-            secret => secret.map(Some),
+            secret => secret,
         }
     }
 
@@ -191,6 +186,8 @@ impl Planner<'_> {
             self.owners.push((definition.time, namespace, meta(&earlier, "uid").to_owned()));
             if essence::is_generated(&earlier) {
                 generated += 1;
+            } else if essence::has_ended(&earlier) {
+                self.plan.leave(format!("left out, so that it does not run again: {target}"));
             } else {
                 self.missing(target, earlier).await?;
             }

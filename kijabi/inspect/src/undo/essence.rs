@@ -22,6 +22,9 @@ const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
 /// The field manager of undo's writes, until it has given the fields back.
 pub(super) const MANAGER: &str = "kijabi-undo";
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+/// Where the status of a one-time task, such as a workflow, a backup or a restore, has its end.
+const END_TIMES: [&str; 5] =
+    ["completionTime", "completionTimestamp", "completedAt", "finishedAt", "stoppedAt"];
 
 fn is_controllers(annotation: &str) -> bool {
     CONTROLLERS_ANNOTATIONS.iter().any(|start| annotation.starts_with(start))
@@ -192,7 +195,7 @@ pub(super) fn is_generated(object: &Value) -> bool {
         }
 }
 
-/// Whether it is a Job or pod that has ended, and would run again if it were created.
+/// Whether it is a Job, pod or custom resource that has ended, and would run again if it were created.
 pub(super) fn has_ended(object: &Value) -> bool {
     let status = &object["status"];
     match built_in_kind(object).as_str() {
@@ -200,6 +203,6 @@ pub(super) fn has_ended(object: &Value) -> bool {
         "Job" => {
             ["Complete", "Failed"].iter().any(|it| objects::condition(status, it, "True").is_some())
         }
-        _ => false,
+        _ => END_TIMES.iter().any(|field| objects::time(&status[field]).is_some()),
     }
 }

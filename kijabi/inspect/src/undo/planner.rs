@@ -1,5 +1,7 @@
 //! Plans the way back for one object, with all that went with it. Writes nothing.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
@@ -12,7 +14,7 @@ use super::volumes::{self, Volumes};
 use crate::objects::{self, meta};
 use crate::past::Extent;
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
-use crate::session::Session;
+use crate::session::{Session, core_path};
 use crate::trash::Contents;
 
 pub(super) struct Planner<'a> {
@@ -48,7 +50,9 @@ impl<'a> Planner<'a> {
             let earlier = earlier?;
             self.plan.notes.extend(extent.warnings(earlier.time));
             self.itself(target, current, &earlier).await?;
+            let time = earlier.time;
             self.belongings(target, earlier).await?;
+            self.name_new_tenants(time).await;
         }
         self.finish().await
     }
@@ -56,6 +60,22 @@ impl<'a> Planner<'a> {
     pub(super) async fn finish(mut self) -> anyhow::Result<Plan> {
         self.dependents().await?;
         Ok(self.plan.finished())
+    }
+
+    /// Warns of writes into a namespace that is no longer the one of `time`.
+    pub(super) async fn name_new_tenants(&mut self, time: Timestamp) {
+        let names: BTreeSet<_> = self.plan.writes.iter().map(|it| &it.target.namespace).collect();
+        for name in names.into_iter().filter(|it| !it.is_empty()) {
+            let path = core_path("", "namespaces", name);
+            if let Ok(now) = self.session.get(&path).await
+                && let Ok(then) = self.session.at(Some(time)).get(&path).await
+                && meta(&now, "uid") != meta(&then, "uid")
+            {
+                self.plan.notes.push(format!(
+                    "namespace/{name} was created again since: whoever has rights in it now gets all this"
+                ));
+            }
+        }
     }
 
     fn volumes(&mut self) -> Volumes<'_> {
@@ -158,6 +178,13 @@ impl<'a> Planner<'a> {
     /// Adds the creation of a deleted object. One that exists again stays as it is.
     pub(super) async fn missing(&mut self, target: Target, earlier: Value) -> anyhow::Result<()> {
         let current = self.session.find(&target.path()).await?;
+        if current.as_ref().is_some_and(objects::is_terminating) {
+            self.plan.leave(format!(
+                "{target} is still being deleted; to bring it back: kijabi undo {}",
+                target.arguments()
+            ));
+            return Ok(());
+        }
         if let Some(current) = current.as_ref().filter(|it| !essence::is_unfinished(it, &earlier)) {
             // A new namespace gets this one at once.
             let is_blank =

@@ -7,7 +7,28 @@ use serde_json::Value;
 use crate::past::{Changes, Filter, Operation};
 use crate::resources::Target;
 use crate::session::Session;
-use crate::trash::Contents;
+use crate::trash::{Contents, Item};
+
+/// The version that the write at `revision` replaced. The trash may lack it and have an older one,
+/// which must not come back in its place.
+pub(super) async fn replaced<'a>(
+    session: &Session,
+    trash: &'a Contents,
+    target: &Target,
+    revision: i64,
+) -> anyhow::Result<Option<&'a Item>> {
+    let Some(item) = trash.secret_before(&target.namespace, &target.name, revision) else {
+        return Ok(None);
+    };
+    let mut changes = Changes::new(session, Filter::of(target));
+    let previous = changes.find(|it| it.revision() < revision).await?;
+    let is_outdated = previous.is_some_and(|it| {
+        it.revision() > item.revision
+            && it.operation != Operation::Erased
+            && it.missing_since.is_none()
+    });
+    Ok((!is_outdated).then_some(item))
+}
 
 /// A Secret as it was before the write at `revision`.
 pub(super) async fn before(
@@ -16,7 +37,7 @@ pub(super) async fn before(
     target: &Target,
     revision: i64,
 ) -> anyhow::Result<Value> {
-    let item = trash.secret_before(&target.namespace, &target.name, revision);
+    let item = replaced(session, trash, target, revision).await?;
     let item = item
         .with_context(|| format!("the earlier content of {target} is gone: {}", trash.absence()))?;
     session.get(&item.path()).await

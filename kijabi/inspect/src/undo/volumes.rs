@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use kijabi_client::volumes::{PROVISIONED_BY, STORAGE_PROVISIONER};
 use kijabi_model::look::Look as _;
+use kijabi_model::pod_resources::amount;
 use kijabi_model::well_known::LOCAL_PATH;
 use serde_json::{Value, json};
 
@@ -136,6 +137,13 @@ impl Volumes<'_> {
         match self.dependent_claims(&then, target, Some(object)).await {
             Err(error) if matches!(code_of(&error), Some(400 | 403)) => {
                 self.plan.leave(format!("claims were not examined: {error}"));
+                let is_created =
+                    |it: &Write| it.current.is_none() && it.target.path() == target.path();
+                if object["spec"].has("volumeClaimTemplates")
+                    && self.plan.writes.iter().any(is_created)
+                {
+                    self.plan.emptied.push(format!("any deleted claim of {target}"));
+                }
             }
             claims => {
                 for (claim, earlier) in claims? {
@@ -240,8 +248,9 @@ impl Volumes<'_> {
                 "waits for its retained volume, whose object was deleted: kijabi undo pv/{name}"
             ),
             Fate::Unknown => format!(
-                "asks for its old volume {name}, which you may not read. It stays pending until an \
-                 administrator runs this undo; for an empty volume, replace the claim"
+                "asks for its old volume {name}, which you may not read ({}). It stays pending until \
+                 an administrator runs this undo; for an empty volume, replace the claim",
+                self.plan.trash.absence()
             ),
             _ if !present.is_empty() => {
                 format!("cannot get its volume {name} back: replace the claim")
@@ -400,8 +409,14 @@ fn mounts(workload: &Value, claim: &str) -> bool {
         || workload["spec"].list("volumeClaimTemplates").iter().any(is_from)
 }
 
-/// Takes out of an update what would make the cluster delete data, and says so.
+/// Takes out of an update what would delete data or shrink a volume, and says so.
 pub(super) fn spare_data(target: &Target, current: &Value, wanted: &mut Value) -> Option<String> {
+    let bytes = |list: &Value| amount(&list["storage"]).map(|it| it.units());
+    let [then, now] = [&*wanted, current].map(|it| bytes(&it["spec"]["resources"]["requests"]));
+    if target.is(CLAIMS) && then < now && then <= bytes(&current["status"]["capacity"]) {
+        wanted["spec"]["resources"] = current["spec"]["resources"].clone();
+        return Some(format!("{target} keeps its size: a claim cannot shrink"));
+    }
     let retention = &wanted["spec"]["persistentVolumeClaimRetentionPolicy"];
     let field = if target.is(VOLUMES)
         && current["spec"][POLICY] == "Retain"
