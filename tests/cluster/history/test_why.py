@@ -1,6 +1,6 @@
 """`kijabi why` and `trace`: on simulated nodes without a history, and with real containers."""
 
-from harness import container, pod
+from harness import container, eventually, pod
 from harness.commands import has, pki_of, says
 from harness.objects import named
 from harness.pods import IDLE, container_status
@@ -144,6 +144,11 @@ def test_real_containers(api, sh):
     says(sh, "pod/unready", "readiness probe has not succeeded", "cold")
     says(sh, "pod/crashing", "exited with code 3", r"log: no \u001b[2Jdatabase")
     says(sh, "pod/hungry", "ran out of memory", "its memory limit is 16Mi")
+    api.start(
+        pod("cached", container(imagePullPolicy="Never"), nodeName=api.pods.get("hungry")["spec"]["nodeName"])
+    )
+    eventually(lambda: has(sh("kubectl events --for=pod/cached"), "already present"))
+    assert "pull" not in [step["stage"] for step in sh.json("kijabi trace pod/cached")["steps"]]
 
 
 def test_a_sidecar_a_panic_and_an_edited_config_map(api, sh):

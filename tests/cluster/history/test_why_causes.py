@@ -24,10 +24,11 @@ def causes(sh, flags=""):
 
 
 def test_a_healthy_cluster_gets_no_complaint(hollow, sh):
+    eventually(lambda: sh.json("kijabi why -A")["healthy"])
     scene = Scene(hollow, sh).serve().ingress().budget(minAvailable=1).cron(suspend=True)
     scene.deploy(name="idle", replicas=0).kubectl("expose deploy/idle")
     says(sh, "-A", "the cluster shows no fault\n")
-    assert sh.json("kijabi why -A")["healthy"] is True
+    assert sh.json("kijabi why -A")["healthy"] is None and not causes(sh, "-A")
     says(
         editor(hollow, sh, "viewer", "view"),
         "",
@@ -131,6 +132,7 @@ def test_many_pods(servers, tmp_path):
         api.deployments.patch("shop-x/status", {"status": counts}),
         api.services.get("shop-x"),
     )
+    api.deployments.delete("shop-x")
     api.pods.create(pod("shop-x-pod", metadata={"labels": {"app": "shop-x"}}))
     status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
     model = api.pods.patch("shop-x-pod/status", {"status": status})

@@ -196,6 +196,8 @@ impl Steps {
         let first = time(&event["firstTimestamp"]).or(last);
         let (stage, stated, count) = match reason {
             "FailedScheduling" | "OOMKilled" => return,
+            // The time until then went into the sandbox and the volumes.
+            "Pulled" if message.contains("already present") => return,
             "Pulling" | "Pulled" => (Stage::Pull, first, 0),
             "Killing" => (Stage::Event, last, event.int("count")),
             _ if is_warning => (Stage::Event, first, 0),

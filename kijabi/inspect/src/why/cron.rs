@@ -53,7 +53,7 @@ pub(super) async fn explain(
     let last = ended
         .last()
         .filter(|it| objects::time(&it.1["metadata"]["creationTimestamp"]) >= succeeded);
-    if let Some((name, job)) = active.first() {
+    for (name, job) in active.first().into_iter().chain(active.iter().skip(1).next_back()) {
         answer.include(
             &name.to_string(),
             workload::explain(session, name, job).await.blaming(namespace, &name.to_string()),
@@ -66,6 +66,17 @@ pub(super) async fn explain(
         );
     } else if active.is_empty() && started > succeeded {
         answer.not_examined("its last run, whose Job is gone");
+    }
+    // Runs that hang pile up, or replace each other, and none of them fails.
+    if answer.is_healthy()
+        && !active.is_empty()
+        && let Some((since, until)) = succeeded.zip(started)
+        && let Some(due) = missed(spec, since, until)
+    {
+        answer.not_examined(&format!(
+            "whether its runs hang: that of {} did not succeed before a later one began",
+            moment::show(due)
+        ));
     }
     check_schedule(session, cron, active.first().map(|it| &it.0), &mut answer);
     if answer.is_unhealthy() {

@@ -52,17 +52,12 @@ pub(super) async fn explain(
             rule.text("host")
         ));
     }
-    for name in spec.list("tls").iter().map(|it| it.text("secretName")).filter(|it| !it.is_empty())
+    for path in
+        routes(ingress).map(|it| it.1.text("path")).filter(|it| it.contains(['*', '(', '[', '$']))
     {
-        answer.need("secrets", namespace, name);
-        if session.is_missing(&core_path(namespace, "secrets", name)).await {
-            let text = format!("Secret {name} does not exist");
-            answer.fault(
-                Reason::with(text, ["clients get the controller's default certificate".into()])
-                    .root(namespace),
-            );
-        }
+        answer.not_examined(&format!("whether path {path} is matched as a pattern or literally"));
     }
+    certificates(session, ingress, &mut answer).await;
     rivals(session, ingress, &mut answer).await;
     for event in objects::events(session, ingress).await.iter().filter(|it| it["type"] == "Warning")
     {
@@ -80,6 +75,30 @@ pub(super) async fn explain(
         "does not serve all that it should".clone_into(&mut answer.summary);
     }
     answer
+}
+
+async fn certificates(session: &Session, ingress: &Value, answer: &mut Answer) {
+    let namespace = meta(ingress, "namespace");
+    for name in ingress["spec"].list("tls").iter().map(|it| it.text("secretName")) {
+        if name.is_empty() {
+            answer.not_examined(
+                "whether the controller's default certificate is valid for its hosts",
+            );
+            continue;
+        }
+        answer.need("secrets", namespace, name);
+        if session.is_missing(&core_path(namespace, "secrets", name)).await {
+            let text = format!("Secret {name} does not exist");
+            answer.fault(
+                Reason::with(text, ["clients get the controller's default certificate".into()])
+                    .root(namespace),
+            );
+        } else {
+            answer.not_examined(&format!(
+                "whether Secret {name} has a valid certificate for its hosts"
+            ));
+        }
+    }
 }
 
 fn routes(ingress: &Value) -> impl Iterator<Item = (&str, &Value)> {

@@ -53,10 +53,11 @@ pub(super) async fn behind(
             && !objects::pods_of(session, &target, &service)
                 .await?
                 .iter()
-                .any(|it| is_probed(it, &own))
+                .flat_map(|it| probes(it, &own))
+                .any(|probe| probe["scheme"] == "HTTP")
         {
             answer.not_examined(&format!(
-                "whether the pods answer on port {}: no readiness probe tries it",
+                "whether the pods speak plain HTTP on port {}: no readiness probe tries that",
                 own["targetPort"]
             ));
         }
@@ -68,13 +69,14 @@ pub(super) async fn behind(
     answer.blaming(namespace, &format!("service/{name}"))
 }
 
-fn is_probed(pod: &Value, port: &Value) -> bool {
-    let tried = objects::containers(pod).flat_map(|it| {
-        ["httpGet", "tcpSocket", "grpc"].map(|way| &it["readinessProbe"][way]["port"])
-    });
-    tried
-        .filter(|it| !it.is_null())
-        .any(|it| policy::number_of(pod, it) == policy::number_of(pod, &port["targetPort"]))
+/// The readiness probes that connect to the pod where a Service's port leads.
+fn probes<'a>(pod: &'a Value, port: &Value) -> impl Iterator<Item = &'a Value> + use<'a> {
+    let number = policy::number_of(pod, &port["targetPort"]).filter(|_| port["protocol"] == "TCP");
+    let all = objects::containers(pod)
+        .flat_map(|it| ["httpGet", "tcpSocket", "grpc"].map(|way| &it["readinessProbe"][way]));
+    all.filter(|it| it.has("port")).filter(move |it| {
+        number.is_some() && !it.has("host") && policy::number_of(pod, &it["port"]) == number
+    })
 }
 
 pub(super) async fn explain(
@@ -90,7 +92,7 @@ pub(super) async fn explain(
         return answer;
     }
     let found = if spec.size("selector") == 0 {
-        manual(session, target).await
+        manual(session, target, spec).await
     } else {
         selected(session, catalog, target, service).await
     };
@@ -111,18 +113,32 @@ pub(super) async fn explain(
     answer
 }
 
-async fn manual(session: &Session, target: &Target) -> anyhow::Result<Answer> {
+async fn manual(session: &Session, target: &Target, spec: &Value) -> anyhow::Result<Answer> {
     let path = api_path("discovery.k8s.io/v1", &target.namespace, "endpointslices", "");
     let label = format!("{SERVICE_LABEL}={}", target.name);
     let slices = session.list(&path, &[("labelSelector", &label)]).await?;
     let endpoints = slices.iter().flat_map(|slice| slice.list("endpoints"));
-    Ok(match endpoints.filter(|it| it["conditions"]["ready"] != false).count() {
-        0 => {
-            let text = "it has no selector, and no EndpointSlice names a ready address for it";
-            Answer::waiting("has no endpoints", vec![Reason::new(text)]).intended()
+    let count = endpoints.filter(|it| it["conditions"]["ready"] != false).count();
+    if count == 0 {
+        let text = "it has no selector, and no EndpointSlice names a ready address for it";
+        return Ok(Answer::waiting("has no endpoints", vec![Reason::new(text)]).intended());
+    }
+    let mut answer = Answer::fine(format!("has ready endpoints: {count}"));
+    for port in spec.list("ports") {
+        let (name, mut offered) =
+            (port.text("name"), slices.iter().flat_map(|it| it.list("ports")));
+        if spec["clusterIP"] != "None" && !offered.any(|it| it.text("name") == name) {
+            answer.fault(Reason::new(format!(
+                "port {} is named {name:?}, and no port of its endpoints has that name",
+                port["port"]
+            )));
         }
-        count => Answer::fine(format!("has ready endpoints: {count}")),
-    })
+    }
+    // API servers keep their own endpoints, by leases.
+    if (&*target.namespace, &*target.name) != ("default", "kubernetes") {
+        answer.not_examined("whether those addresses answer");
+    }
+    Ok(answer)
 }
 
 /// No pod matches: its workloads have none, or the selector is wrong.
@@ -154,7 +170,8 @@ async fn unselected(
             return Ok(Answer::unknown(
                 "it has no pods, and the nodes may answer for it",
                 Vec::new(),
-            ));
+            )
+            .intended());
         }
         answer.reasons[0].details =
             near(spec, &session.list(&core_path(namespace, "pods", ""), &[]).await?);
@@ -174,17 +191,24 @@ async fn selected(
     if pods.is_empty() {
         return unselected(session, catalog, &target.namespace, spec).await;
     }
-    let serves = |pod: &&Value| {
-        pod::state(session, pod).1 == Health::Good
-            || (spec.flag("publishNotReadyAddresses") && pod["status"].has("podIP"))
-    };
-    let ready = pods.iter().filter(serves).count();
+    let ready = pods.iter().filter(|pod| pod::state(session, pod).1 == Health::Good).count();
     let mut answer = Answer::fine(format!("has {ready} of {} pods ready", pods.len()));
-    if ready == 0 {
+    if ready < pods.len()
+        && spec.flag("publishNotReadyAddresses")
+        && pods.iter().any(|pod| pod["status"].has("podIP"))
+    {
+        answer.not_examined(
+            "the pods that are not ready, to which it leads too (publishNotReadyAddresses)",
+        );
+    } else if ready == 0 {
         (answer.verdict, answer.excuse) = (Verdict::Unhealthy, Some(Excuse::Passing));
     }
     pod::of_many(session, &pods, &mut answer).await;
     for port in spec.list("ports") {
+        let has_it = |pod: &Value| declares(pod, port) || probes(pod, port).next().is_some();
+        if session.snapshot.is_none() && !pods.iter().any(has_it) {
+            answer.reasons.extend(better_selector(session, &target.namespace, port).await);
+        }
         check_port(port, &pods, &mut answer);
     }
     policy::examine(session, service, &pods, &mut answer).await;
@@ -199,17 +223,33 @@ async fn selected(
     Ok(answer)
 }
 
+fn declared(pod: &Value) -> impl Iterator<Item = &Value> {
+    objects::containers(pod).flat_map(|it| it.list("ports"))
+}
+
+fn declares(pod: &Value, port: &Value) -> bool {
+    declared(pod).any(|it| {
+        [&it["name"], &it["containerPort"]].contains(&&port["targetPort"])
+            && it["protocol"] == port["protocol"]
+    })
+}
+
+/// The pods that have a port which the selected ones lack.
+async fn better_selector(session: &Session, namespace: &str, port: &Value) -> Option<Reason> {
+    let all = session.list(&core_path(namespace, "pods", ""), &[]).await.ok()?;
+    let names: Vec<_> =
+        all.iter().filter(|it| declares(it, port)).map(|it| meta(it, "name")).collect();
+    let (wanted, some) = (&port["targetPort"], objects::some_of(&names));
+    let text =
+        format!("its selector may be wrong: it leaves out the pods with port {wanted}: {some}");
+    (!names.is_empty()).then(|| Reason::new(text))
+}
+
 fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
-    fn declared(pod: &Value) -> impl Iterator<Item = &Value> {
-        objects::containers(pod).flat_map(|it| it.list("ports"))
-    }
     let wanted = &port["targetPort"];
     let field = if wanted.is_string() { "name" } else { "containerPort" };
-    let has_it = |pod: &Value| {
-        declared(pod).any(|it| it[field] == *wanted && it["protocol"] == port["protocol"])
-    };
     let lacking: Vec<&str> =
-        pods.iter().filter(|it| !has_it(it)).map(|it| meta(it, "name")).collect();
+        pods.iter().filter(|it| !declares(it, port)).map(|it| meta(it, "name")).collect();
     let text = format!("port {} goes to target port {wanted}, which", port["port"]);
     if lacking.len() == pods.len() {
         let same = pods.iter().flat_map(declared).find(|it| it[field] == *wanted);
@@ -234,17 +274,13 @@ fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
             })
             .collect();
         answer.reasons.extend(hint.map(|_| Reason { details, ..reason }));
-    } else if lacking.is_empty() || wanted.is_string() {
-        if pods.iter().flat_map(objects::containers).any(|it| it.has("readinessProbe")) {
-            return;
-        }
-    } else {
+    } else if !lacking.is_empty() && !wanted.is_string() {
         answer.reasons.push(Reason::new(format!(
             "{text} {} does not declare: is the selector too wide?",
             objects::some_of(&lacking)
         )));
     }
-    if !answer.is_unhealthy() && !pods.iter().all(|pod| is_probed(pod, port)) {
+    if !answer.is_unhealthy() && !pods.iter().all(|pod| probes(pod, port).next().is_some()) {
         answer.not_examined(&format!("whether the pods listen on port {wanted}, and not only on 127.0.0.1: no readiness probe tries it"));
     }
 }

@@ -76,6 +76,8 @@ pub(crate) struct Survey {
     pub(crate) verdicts: HashMap<String, (Health, String)>,
     /// Whether something could not be listed, or has not settled.
     is_open: bool,
+    /// Whether something was not examined in full.
+    has_unknowns: bool,
 }
 
 impl Survey {
@@ -227,7 +229,10 @@ impl Survey {
             match (answer.health(), answer.excuse) {
                 (Health::Waiting, Some(Excuse::Passing)) => passing.push(self.label(target)),
                 (Health::Waiting, _) => intended.push(self.label(target)),
-                (Health::Done, _) => unknown.push(self.label(target)),
+                (Health::Done, excuse) => {
+                    self.has_unknowns |= excuse != Some(Excuse::Intended);
+                    unknown.push(self.label(target));
+                }
                 _ => {}
             }
         }
@@ -243,6 +248,9 @@ impl Survey {
         let mut answer = match self.findings.len() {
             0 if self.is_open => {
                 Answer { verdict: Verdict::NotExamined, ..Answer::fine("shows no fault so far") }
+            }
+            0 if self.has_unknowns => {
+                Answer { verdict: Verdict::NotExamined, ..Answer::fine("shows no fault") }
             }
             0 => Answer::fine("shows no fault"),
             1 => Answer::waiting("has 1 fault", Vec::new()),

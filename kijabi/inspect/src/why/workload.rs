@@ -21,6 +21,12 @@ pub(super) async fn explain(session: &Session, target: &Target, object: &Value) 
             return answer;
         }
     };
+    // The status stays as it was while the controller does not run.
+    let ready = pods.iter().filter(|pod| objects::state_of(pod).1 == Health::Good).count() as i64;
+    if answer.is_healthy() && ready < wanted {
+        let summary = format!("has {ready} of {wanted} pods ready, and an outdated status");
+        answer = Answer::waiting(summary, Vec::new());
+    }
     // Selectors may overlap, and evicted pods stay around.
     let is_own = |pod: &Value| {
         target.is("replicasets.apps") || pod::workload_of(pod).is_none_or(|it| it.1 == target.name)
