@@ -12,7 +12,7 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_client::WatchClient;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use support::{Cluster, PATIENCE, eventually};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tonic::{Code, Request, Status, Streaming};
@@ -115,31 +115,47 @@ async fn who_needs_a_leader_is_told_when_there_is_none() {
     cluster.shutdown().await;
 }
 
-/// What the others send to the last member goes through a wire that can be cut.
-async fn cluster_with_a_wire() -> (Cluster, watch::Sender<bool>) {
+/// Carries a connection until `cut` has the id of the member at either end.
+async fn carry(mut near: TcpStream, to: String, mut cut: watch::Receiver<u64>) -> Option<()> {
+    let mut beginning = Vec::new();
+    let headers = {
+        let reader =
+            tokio_util::io::InspectReader::new(&mut near, |read| beginning.extend_from_slice(read));
+        let mut parser =
+            h2::server::handshake(tokio::io::join(reader, tokio::io::sink())).await.ok()?;
+        parser.accept().await?.ok()?.0.into_parts().0.headers
+    };
+    let carrying = async {
+        let mut far = TcpStream::connect(to).await?;
+        far.set_nodelay(true).and(near.set_nodelay(true))?;
+        far.write_all(&beginning).await?;
+        copy_bidirectional(&mut near, &mut far).await
+    };
+    tokio::select! {
+        biased;
+        _ = cut.wait_for(|id| headers.values().any(|it| *it == format!("{id:x}"))) => None,
+        _ = carrying => None,
+    }
+}
+
+/// The members speak through wires, which cut off the one whose id is sent.
+async fn cluster_with_a_wire() -> (Cluster, watch::Sender<u64>) {
     let mut cluster = Cluster::prepare(3, |config| {
         config.snapshot_entries = 50;
         config.snapshot_catch_up_entries = 10;
     });
-    let cut = watch::Sender::new(false);
-    let last = &mut cluster.configs[2];
-    let advertised = last.initial_advertise_peer_urls[0].trim_start_matches("http://").to_owned();
-    let own = std::net::SocketAddr::from(([127, 0, 0, 1], kijabi_test_ports::free_port()));
-    last.listen_peer_urls = vec![format!("http://{own}")];
-    let listener = TcpListener::bind(advertised).await.unwrap();
-    let is_cut = cut.subscribe();
-    tasks::spawn("wire", async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let mut is_cut = is_cut.clone();
-            tasks::spawn("carry", async move {
-                let Ok(mut far) = TcpStream::connect(own).await else { return };
-                tokio::select! {
-                    _ = copy_bidirectional(&mut near, &mut far) => {}
-                    _ = is_cut.wait_for(|cut| *cut) => {}
-                }
-            });
-        }
-    });
+    let cut = watch::Sender::new(0);
+    for config in &mut cluster.configs {
+        let advertised = config.initial_advertise_peer_urls[0].trim_start_matches("http://");
+        let (listener, cut) = (TcpListener::bind(advertised).await.unwrap(), cut.subscribe());
+        let own = format!("127.0.0.1:{}", kijabi_test_ports::free_port());
+        config.listen_peer_urls = vec![format!("http://{own}")];
+        tasks::spawn("wire", async move {
+            while let Ok((near, _)) = listener.accept().await {
+                tasks::spawn("carry", carry(near, own.clone(), cut.clone()));
+            }
+        });
+    }
     let starting = cluster.configs.iter().cloned().map(kijabi_server::Member::start);
     let started = futures::future::join_all(starting).await;
     cluster.members = started.into_iter().map(|member| Some(member.unwrap())).collect();
@@ -184,7 +200,8 @@ async fn over_a_snapshot(
     let mut written = Vec::new();
     for number in 0..300 {
         if number == 20 {
-            cut.send_replace(true);
+            let status = cluster.client(2).await.status().await.unwrap();
+            cut.send_replace(status.header().unwrap().member_id());
         }
         let put = writer.put(format!("k{}", number % 7), format!("{number}"), None).await.unwrap();
         written.push((put.header().unwrap().revision(), format!("{number}")));
@@ -204,7 +221,7 @@ async fn over_a_snapshot(
     if compact {
         writer.compact(last - 5, Some(CompactionOptions::new())).await.unwrap();
     }
-    cut.send_replace(false);
+    cut.send_replace(0);
     let (more, compacted) = follow(&mut stream, last).await;
     seen.extend(more);
     // It really was a snapshot: the log is not there any more.
@@ -228,7 +245,7 @@ async fn over_a_snapshot(
 }
 
 async fn metrics_of(cluster: &Cluster, number: usize) -> String {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
     let address = cluster.member(number).client_addrs()[0];
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
