@@ -14,6 +14,7 @@ if [ -z "${KIJABI_BINARY:-}" ]; then
     export KIJABI_BINARY="$CARGO_TARGET_DIR/release/kijabi"
 fi
 scripts/simulate.sh "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + 1000))"
+scripts/cluster-tests.sh tool plant_bugs
 # What operators do to members: add, remove, replace, roll a disk back, force a new cluster.
 KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE_RUNS))" \
     cargo test -p kijabi-server --test it --locked -- membership_sequences
