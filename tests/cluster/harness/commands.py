@@ -109,4 +109,4 @@ def says(sh: Shell, subject: str, *parts: str) -> str:
 
 def follow(sh: Shell, text: str, start: str) -> str:
     """Types the advice in `text` that begins with `start`, as it stands."""
-    return sh(start + has(text, start).split(start)[1].split("\n")[0], "y\n")
+    return sh(start + has(text, start).split(start)[1].split("\n")[0], "y\n" * 2)

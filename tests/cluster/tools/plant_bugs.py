@@ -21,7 +21,9 @@ def planted() -> dict[str, str]:
         text = files.get(bug["file"]) or (ROOT / bug["file"]).read_text()
         if text.count(bug["after"]) != 1:
             raise LookupError(f"{name}: {bug['after']!r} must occur once in {bug['file']}")
-        code = bug["insert"].replace("BUG", f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")')
+        code = bug["insert"].replace(
+            "BUG", f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")'
+        )
         files[bug["file"]] = text.replace(bug["after"], f"{bug['after']} {code}")
     return files
 
