@@ -186,10 +186,11 @@ fn decode_payload(kind: u8, payload: Bytes) -> Option<Record> {
             let purged = decode_option(&payload, 0)?;
             let committed = decode_option(&payload, 17)?;
             let has_vote = *payload.get(34)? != 0;
-            let vote = has_vote.then(|| payload.slice(35..));
+            let vote = has_vote.then(|| Bytes::copy_from_slice(&payload[35..]));
             Record::State { vote, purged, committed }
         }
-        VOTE => Record::Vote(payload),
+        // A vote is kept until the next election; a slice would keep the whole file in memory.
+        VOTE => Record::Vote(Bytes::copy_from_slice(&payload)),
         ENTRY => {
             let id = decode_id(&payload, 0)?;
             let kind = *payload.get(16)?;
