@@ -428,6 +428,8 @@ fn filters(
     let metrics = Arc::new(metrics);
     let server_address = SocketAddr::new(bootstrap.address, bootstrap.port).to_string();
     let registry = &backend.registry;
+    let pruned = metrics.clone();
+    registry.owner().spawn_until("metrics", shutdown, move || pruned.clone().prune());
     let nodes = &backend.nodes;
     Ok(Filters {
         authenticator: backend.authenticator.clone(),

@@ -4,10 +4,12 @@
 //! labels come from parsed requests, so only known verbs and served resources become label values;
 //! anything else would let a client make endless series.
 
+use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use kijabi_common::metrics::Component::ApiServer;
+use prometheus::core::{Collector as _, MetricVec, MetricVecBuilder};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry,
 };
@@ -37,6 +39,8 @@ const CERTIFICATE_BUCKETS: &[f64] = &[
     15_552_000.0,
     31_104_000.0,
 ];
+/// Changes of the served kinds within this time share one pass over all series.
+const PRUNE_AFTER: Duration = Duration::from_secs(5);
 const PLACE: [&str; 6] = ["verb", "group", "version", "resource", "subresource", "scope"];
 
 static OWN_DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -170,6 +174,20 @@ impl Metrics {
         Self { kinds: Some(kinds), ..self }
     }
 
+    /// Removes the series of custom resources whose definition has gone, until dropped.
+    pub(crate) async fn prune(self: Arc<Self>) {
+        let Some(kinds) = &self.kinds else { return };
+        let mut changes = kinds.served();
+        while changes.changed().await.is_ok() {
+            tokio::time::sleep(PRUNE_AFTER).await;
+            remove_unserved(&self.requests, kinds);
+            remove_unserved(&self.terminations, kinds);
+            remove_unserved(&self.long_running, kinds);
+            remove_unserved(&self.durations, kinds);
+            remove_unserved(&*OWN_DURATIONS, kinds);
+        }
+    }
+
     /// Counts a finished request.
     pub fn finished(&self, info: &RequestInfo, served: bool, code: u16, took: Duration) {
         let place = labels(info, served);
@@ -225,6 +243,20 @@ impl Metrics {
         let mut all = self.registry.gather();
         all.extend(ApiServer.gather());
         kijabi_common::metrics::text(&all).into_bytes()
+    }
+}
+
+/// For series with the labels of [`PLACE`].
+fn remove_unserved<T: MetricVecBuilder>(series: &MetricVec<T>, kinds: &crate::registry::Registry) {
+    let (families, served) = (series.collect(), kinds.catalogue());
+    for one in families.iter().flat_map(|family| family.get_metric()) {
+        let labels: HashMap<&str, &str> =
+            one.get_label().iter().map(|it| (it.name(), it.value())).collect();
+        let (group, version, resource) = (labels["group"], labels["version"], labels["resource"]);
+        if !resource.is_empty() && served.lookup(group, version, resource).is_none() {
+            // It fails only if the series is gone already.
+            let _ = series.remove(&labels);
+        }
     }
 }
 

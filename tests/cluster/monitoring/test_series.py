@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from harness import container, eventually, lab, pod
+from harness import container, crds, eventually, lab, pod
 from harness.monitoring import EXAMPLES, Prometheus, Samples, dashboard_queries, get, scraper_token
 from harness.network import expose, slices
 from harness.servers import Servers
@@ -161,6 +161,21 @@ def test_metrics_need_a_right(api, job):
     with ThreadPoolExecutor(9) as pool:
         answers = pool.map(lambda it: get(URLS[job], it, verify=False), [None, other, "wrong"] * 30)
     assert [it.status_code for it in answers] == [403, 403, 401] * 30
+
+
+def test_the_series_of_a_deleted_definition_go(api):
+    gone, stays = (crds.install(api, crds.definition(api, kind))[0] for kind in ("Boat", "Raft"))
+
+    def series(resource):
+        labels = f'group="{api.namespace}.example.com",resource="{resource.plural}"'
+        return [it for it in api.request("GET", "/metrics").text.splitlines() if labels in it]
+
+    for resource in (gone, stays):
+        resource.create({"metadata": {"name": "a"}})
+        assert series(resource)
+    api.customresourcedefinitions.delete(crds.name_of(gone))
+    eventually(lambda: not series(gone))
+    assert any('verb="POST"' in it for it in series(stays))
 
 
 def test_the_services_for_kube_prometheus_lead_to_the_ports(api):
