@@ -18,6 +18,7 @@ KIB = {key: int(value) for key, value in re.findall(r"(\w+): +(\d+)", Path("/pro
 SETTINGS = {
     "systemReserved": {"memory": f"{KIB['MemTotal'] - KIB.get('Hugetlb', 0) - (400 << 10)}Ki"},
     "evictionHard": {"memory.available": "250Mi"},
+    "evictionPressureTransitionPeriod": "1s",
 }
 
 
@@ -27,12 +28,6 @@ def holding(mebibytes, **fields):
 
 
 def test_memory_pressure_evicts_the_hog_and_ends(solo):
-    def has_recovered():
-        # A pressure is reported for five minutes after its start, so move that into the past.
-        old = {"type": "MemoryPressure", "lastTransitionTime": "2020-01-01T00:00:00Z"}
-        found = solo.nodes.patch(f"{NAME}/status", {"status": {"conditions": [old]}}, "strategic")
-        return condition(found, "MemoryPressure")["status"] == "False"
-
     solo.start(pod("modest", holding(10)))
     # Usage above the request decides, not the QoS class.
     solo.pods.create(pod("hog", holding(200, resources={"requests": {"memory": "20Mi"}})))
@@ -40,7 +35,7 @@ def test_memory_pressure_evicts_the_hog_and_ends(solo):
     evicted = solo.pods.wait("hog", lambda p: p["status"]["reason"] == "Evicted")["status"]
     assert "low on resource: memory. Threshold quantity: 250Mi" in evicted["message"]
     assert "request is 20Mi" in evicted["message"]
-    eventually(has_recovered)
+    solo.nodes.wait(NAME, lambda it: condition(it, "MemoryPressure")["status"] == "False")
     assert solo.run(pod("newcomer", container("echo alive"))) == "alive\n"
     modest = container_status(solo.pods.get("modest"))
     assert modest["ready"] and modest["restartCount"] == 0

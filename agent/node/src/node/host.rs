@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
     NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kijabi_common::clock::Instant;
+use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -44,6 +44,8 @@ pub struct Host {
     pub(crate) shutting_down: AtomicBool,
     /// Whether the pods together used more than the allocatable memory when eviction last looked.
     pub(crate) pods_exceed_memory: AtomicBool,
+    /// When memory, disk and process ids were last seen short.
+    pub(crate) last_short: Mutex<[Option<Instant>; 3]>,
     /// The Node's labels as the heartbeat last read them, and when.
     pub(crate) labels: Mutex<Option<(Instant, BTreeMap<String, String>)>>,
     /// Asks the heartbeat to report the node status now.
@@ -59,7 +61,24 @@ impl Host {
     pub(crate) fn pressure(&self, data: &Path) -> Pressure {
         let mut pressure = Pressure::read(data, &self.settings);
         pressure.memory |= self.pods_exceed_memory.load(Ordering::Relaxed);
+        let mut last_short = self.last_short.lock();
+        for (last, is_short) in
+            last_short.iter_mut().zip([pressure.memory, pressure.disk, pressure.pid])
+        {
+            *last = is_short.then(clock::now).or(*last);
+        }
         pressure
+    }
+
+    /// What the Node's conditions say. They outlast a shortage, so that evicted pods do not come back
+    /// as soon as there is room. As with the kubelet, a restart ends that.
+    pub(crate) fn recent_pressure(&self, data: &Path) -> Pressure {
+        let (now, period) = (clock::now(), self.settings.eviction_pressure_transition_period);
+        self.pressure(data);
+        let last_short = *self.last_short.lock();
+        let [memory, disk, pid] =
+            last_short.map(|at| at.is_some_and(|at| now.saturating_duration_since(at) <= period));
+        Pressure { memory, disk, pid }
     }
 
     /// Millicores and bytes of memory that pods may request in total.

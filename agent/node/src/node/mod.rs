@@ -128,7 +128,7 @@ impl Heartbeat {
         let health = health.map(|it| Health { network: network.or(it.network), ..it });
         let images = self.runtime.images().await.unwrap_or_default();
         let pressure =
-            self.data.as_deref().map(|data| self.host.pressure(data)).unwrap_or_default();
+            self.data.as_deref().map(|data| self.host.recent_pressure(data)).unwrap_or_default();
         let nodes: Api<Node> = Api::all(self.client.clone());
         // The periodic look is served by the API server's cache, unless that may lack the last write.
         let is_settled = last.is_some_and(|(_, sent)| sent.elapsed() >= NODE_STATUS_EVERY / 2);

@@ -22,6 +22,7 @@ const SIGNALS: [(&str, &str); 4] = [
     ("nodefs.inodesFree", "5%"),
     ("pid.available", "5%"),
 ];
+const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 
 /// The settings. `Default` has no thresholds and no limits; [`Settings::load`] fills them in.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -46,6 +47,9 @@ pub struct Settings {
     pub kube_reserved: BTreeMap<String, Quantity>,
     /// Hard eviction thresholds by signal, each a quantity or a percentage.
     pub eviction_hard: BTreeMap<String, String>,
+    /// How long a pressure is reported after the shortage was last seen.
+    #[serde(with = "go_duration")]
+    pub(crate) eviction_pressure_transition_period: Duration,
     /// When unused images are removed.
     #[serde(flatten)]
     pub image_gc: ImageGc,
@@ -150,6 +154,9 @@ impl Settings {
         // The files that kubeadm writes have `0s` for every duration that is left at its default.
         if minimum_age.is_zero() {
             *minimum_age = ImageGc::default().minimum_age;
+        }
+        if settings.eviction_pressure_transition_period.is_zero() {
+            settings.eviction_pressure_transition_period = PRESSURE_TRANSITION;
         }
         if settings.shutdown_grace_period_critical_pods > settings.shutdown_grace_period {
             return Err("shutdownGracePeriodCriticalPods exceeds shutdownGracePeriod".to_owned());

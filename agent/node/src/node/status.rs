@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 
 use super::machine::{Machine, Pressure};
 use crate::runtime::{Health, Image, Version};
@@ -173,23 +173,13 @@ fn image_list(images: &[Image]) -> Vec<ContainerImage> {
         .collect()
 }
 
-/// How long a node says at least that it is short of something (the kubelet's).
-const PRESSURE_MIN: SignedDuration = SignedDuration::from_mins(5);
-
 fn conditions(
     health: &Result<Health, String>,
     pressure: Pressure,
     before: &[NodeCondition],
     now: Timestamp,
 ) -> Vec<NodeCondition> {
-    // Pods that were ended for it must not come back as soon as there is room.
-    let is_held = |kind: &str| {
-        let old = before.iter().find(|old| old.type_ == kind && old.status == "True");
-        let since = old.and_then(|old| old.last_transition_time.as_ref());
-        since.is_some_and(|since| now.duration_since(since.0) < PRESSURE_MIN)
-    };
     let pressured = |kind: &str, on: bool, texts: [(&str, &str); 2]| {
-        let on = on || is_held(kind);
         let (reason, message) = texts[usize::from(on)];
         (kind.to_owned(), on, format!("KubeletHas{reason}"), format!("kubelet has {message}"))
     };
@@ -365,22 +355,6 @@ mod tests {
         assert_eq!(told(&none, &short), ["kubelet has disk pressure"]);
         assert_eq!(told(&NodeStatus::default(), &short), ["kubelet has disk pressure"]);
         assert!(told(&short, &short).is_empty() && told(&short, &none).is_empty());
-    }
-
-    #[test]
-    fn a_pressure_stays_for_a_while_so_that_pods_do_not_come_back_at_once() {
-        let status = |pressure, before: &[NodeCondition], seconds| {
-            let at = at(seconds);
-            status(&facts(), &Ok(Health::default()), pressure, &[], before, at)
-        };
-        let is_short = |status: &NodeStatus| {
-            let mut all = status.conditions.iter().flatten();
-            all.any(|it| it.type_ == "DiskPressure" && it.status == "True")
-        };
-        let short = status(Pressure { disk: true, ..Pressure::default() }, &[], 1);
-        let before = short.conditions.unwrap();
-        assert!(is_short(&status(Pressure::default(), &before, 299)));
-        assert!(!is_short(&status(Pressure::default(), &before, 302)));
     }
 
     #[test]

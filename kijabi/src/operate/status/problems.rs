@@ -70,7 +70,11 @@ pub(super) fn find(report: &Report, settings: Option<&Settings>) -> Vec<String> 
     };
     name("not ready", |it| !it.ready, "see `kubectl describe node`");
     name("that do not answer", |it| it.ready && it.suspected, "check their power and network");
-    name("with a full disk", |it| it.disk_pressure, "make room in the data directory there");
+    name(
+        "with a full disk",
+        |it| it.disk_pressure,
+        "make room in the data directory there, then wait five minutes or restart kijabi",
+    );
     if settings.is_some_and(|own| nodes.iter().all(|node| node.name != own.node_name)) {
         found.push(
             "this machine's Node does not exist: a restart of kijabi registers it".to_owned(),
