@@ -55,6 +55,11 @@ async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
     Ok(store.get(KEY).await?.map(|text| serde_json::from_slice(&text)).transpose()?)
 }
 
+/// Whether the last attempt, on any machine, has failed. Also if that cannot be told.
+pub(super) async fn has_failed(data: &Path) -> bool {
+    !matches!(load(&Access::of_machine(data)).await, Ok(None | Some(Record { failure: None, .. })))
+}
+
 /// What is wrong with the scheduled backups, and what to do.
 pub(crate) async fn problem(data: &Path, client: &Client) -> anyhow::Result<Option<String>> {
     let Some(record) = load(&Access::of_machine(data)).await? else { return Ok(None) };

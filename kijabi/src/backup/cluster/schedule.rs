@@ -103,9 +103,13 @@ impl Keeper {
     async fn go_on(&self, events: &Recorder) {
         let publish =
             |failure| record::publish(&self.data, &self.node_name, &self.schedule, failure);
-        publish(None).await;
+        // Only a backup ends a failure; a restart or another holder does not.
+        let mut is_owed = record::has_failed(&self.data).await;
+        if !is_owed {
+            publish(None).await;
+        }
         loop {
-            match self.save_when_due().await {
+            match self.save_when_due(std::mem::take(&mut is_owed)).await {
                 Ok(saved) => {
                     LAST.set(time::now().as_second());
                     tracing::info!(file = %saved, "the cluster was backed up");
@@ -139,9 +143,9 @@ impl Keeper {
         });
     }
 
-    async fn save_when_due(&self) -> anyhow::Result<Location> {
+    async fn save_when_due(&self, is_owed: bool) -> anyhow::Result<Location> {
         let last = self.found().await?.pop().map(|(last, _)| last);
-        tokio::time::sleep(self.wait(last, time::now())).await;
+        tokio::time::sleep(self.wait(last.filter(|_| !is_owed), time::now())).await;
         let file = self.schedule.folder.join(&time::now().strftime(NAME).to_string());
         if let Location::File(folder) = &self.schedule.folder {
             let made = tokio::fs::create_dir_all(folder).await;

@@ -154,7 +154,7 @@ impl Report {
             let of_backups = async { backups::problem(data, &api::client(data).await?).await };
             tokio::join!(soon(rotation::in_progress(data)), soon(of_backups))
         } else {
-            (None, None)
+            (None, Some(None))
         };
         let certificates = expiry::all(data);
         let first = certificates.iter().min_by_key(|certificate| certificate.not_after);
@@ -187,7 +187,8 @@ impl Report {
         found.extend(report.problems_of_machine(data, settings).await);
         found.extend(problems::find(&report, settings));
         found.extend(problems::of_certificates(&certificates));
-        found.extend(of_backups.flatten());
+        let unknown = found.is_empty().then(|| "the state of backups cannot be read".to_owned());
+        found.extend(of_backups.unwrap_or(unknown));
         if let Err(fenced) = fence::check(data) {
             // The other remedies are for a machine that is part of the cluster.
             found = vec![fenced.to_string()];
