@@ -371,6 +371,10 @@ fn store_config(
     };
     let own = format!("{}={}", settings.node_name, url(plane.store_peer_port));
     let joins = !plane.store_joins.is_empty();
+    let mut tuned = store_args::config(&plane.store_args).context("store-args")?;
+    // Peers refuse a source address that the certificate lacks, and the kernel would choose the
+    // interface's primary one.
+    tuned.feature_gates.set_member_local_addr = true;
     Ok(kijabi_server::Config {
         name: settings.node_name.clone(),
         data_dir: data.join(layout::STORE_FOLDER),
@@ -382,7 +386,7 @@ fn store_config(
         initial_cluster_existing: joins,
         client_tls: tls(pki.server()),
         peer_tls: tls(pki.peer()),
-        ..store_args::config(&plane.store_args).context("store-args")?
+        ..tuned
     })
 }
 
