@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use kijabi_client::well_known::CONTROL_PLANE;
 use kube::api::DeleteParams;
+use kube::{Api, Client, ResourceExt as _};
 
 use crate::cli;
 use crate::cli::machine as flags;
@@ -19,12 +20,14 @@ use crate::cluster::description;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
-use crate::machine::{api, layout, pid, service};
+use crate::machine::{address, api, layout, pid, service};
 use crate::process::{component, confirm, say};
 use crate::run::{down, fence};
 
 /// How long one API server may take to delete the Node.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How the keys of the labels and taints begin that a Node gets by itself.
+const AUTOMATIC: [&str; 3] = ["kubernetes.io/", "beta.kubernetes.io/", "kijabi.io/"];
 
 /// Runs the command.
 pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
@@ -47,7 +50,10 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
         let volumes =
             if args.delete_volumes { "and all volume data" } else { "but no volume data" };
         let place = data.display();
-        confirm("reset", &format!("This deletes the pods, store and keys in {place}, {volumes}."))?;
+        confirm(
+            "reset",
+            &format!("This deletes the pods, images, store and keys in {place}, {volumes}."),
+        )?;
     }
     let mut settings = Settings::load(&data).unwrap_or_else(|error| {
         say(format_args!("[reset] cannot notify the cluster: {error:#}"));
@@ -143,28 +149,56 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
         ));
         return Ok(());
     }
+    // A copy of a machine's disk has its settings, but not its address.
+    ensure!(address::check(settings).is_ok(), "{} is not this machine's address", settings.node_ip);
     let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut outcome = Ok(());
     for server in servers.into_iter().filter(|server| server.ip() != settings.node_ip) {
         let client = component::client_via(&kubeconfig, Some(server)).await?;
-        let own = [format!("https://{}", SocketAddr::new(settings.node_ip, server.port()))];
-        let forgotten = description::forget_machines(&client, &own, server);
-        // A server that does not answer is reported below.
-        let _ = tokio::time::timeout(DELETE_TIMEOUT, forgotten).await;
-        let nodes: Api<Node> = Api::all(client);
-        let params = DeleteParams::default();
-        outcome =
-            match tokio::time::timeout(DELETE_TIMEOUT, nodes.delete(&settings.node_name, &params))
-                .await
-            {
-                Ok(Ok(_)) => return Ok(()),
-                Ok(Err(kube::Error::Api(status))) if status.code == 404 => return Ok(()),
-                Ok(Err(error)) => Err(error.into()),
-                Err(_) => Err(anyhow!("{server} does not answer")),
-            };
+        let deleted = tokio::time::timeout(DELETE_TIMEOUT, delete_via(client, server, settings));
+        outcome = deleted.await.unwrap_or_else(|_| Err(anyhow!("{server} does not answer")));
+        if outcome.is_ok() {
+            break;
+        }
     }
     outcome.context("the node cannot be deleted")
+}
+
+async fn delete_via(client: Client, server: SocketAddr, settings: &Settings) -> anyhow::Result<()> {
+    let (name, own) = (&settings.node_name, SocketAddr::new(settings.node_ip, server.port()));
+    description::forget_machines(&client, &[format!("https://{own}")], server).await;
+    let nodes: Api<Node> = Api::all(client);
+    let Some(node) = nodes.get_opt(name).await? else { return Ok(()) };
+    if let Some(other) = api::agent_of(&node).filter(|at| at.ip() != own.ip()) {
+        say(format_args!("[reset] the Node {name} stays: it is the machine at {}", other.ip()));
+        return Ok(());
+    }
+    nodes.delete(name, &DeleteParams::default()).await?;
+    say_what_the_node_had(&node);
+    Ok(())
+}
+
+/// Prints the commands that bring back the labels and taints that are not set by Kijabi.
+fn say_what_the_node_had(node: &Node) {
+    let is_given = |key: &str| !AUTOMATIC.iter().any(|prefix| key.starts_with(prefix));
+    let labels = node.labels().iter().filter(|(key, _)| is_given(key) && *key != CONTROL_PLANE);
+    let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+    let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    let taints =
+        taints.filter(|it| is_given(&it.key) && !it.key.starts_with("node.kubernetes.io/"));
+    let taints: Vec<String> = taints
+        .map(|it| format!("{}={}:{}", it.key, it.value.as_deref().unwrap_or_default(), it.effect))
+        .collect();
+    for (verb, all) in [("label", labels), ("taint", taints)] {
+        if !all.is_empty() {
+            say(format_args!(
+                "[reset] if this machine joins again: kubectl {verb} --overwrite node {} {}",
+                node.name_any(),
+                all.join(" ")
+            ));
+        }
+    }
 }
 
 /// Removes the link that `init` made, and nobody else's file.

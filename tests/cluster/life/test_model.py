@@ -1,6 +1,7 @@
 """The gate's share of the model of a cluster's life. `make prove` runs many seeds; see tools/life.py."""
 
 import os
+import re
 
 import pytest
 
@@ -30,6 +31,34 @@ def test_two_hundred_seeds_draw_every_step(monkeypatch, older, missing):
 def test_the_first_master_comes_back_as_a_worker(cluster):
     first = cluster.found()
     cluster.join(cluster.new_machine(), as_master=True)
-    cluster.reset(first)
+    taint = {"key": "gpu", "effect": "PreferNoSchedule"}
+    given = {"metadata": {"labels": {"disk": "ssd"}}, "spec": {"taints": [taint]}}
+    cluster.client().nodes.patch(first.name, given)
+    commands = re.findall("joins again: (.*)", cluster.reset(first))
+    assert commands[0] == f"kubectl label --overwrite node {first} disk=ssd"
     cluster.join(first, as_master=False)
     checks.check(cluster)
+    for command in commands:
+        cluster.masters[0].run(f"KUBECONFIG=$KIJABI_DATA/admin.conf {command}")
+    node = cluster.client().nodes.get(first.name)
+    assert node["metadata"]["labels"]["disk"] == "ssd" and taint in node["spec"]["taints"]
+
+
+@long
+def test_the_reset_of_a_copy_or_of_a_replaced_master_leaves_the_node(cluster, master):
+    def reset_leaves_the_node(machine):
+        before = cluster.client().nodes.get(machine.name)["metadata"]["uid"]
+        machine.boot()
+        machine.run("kijabi reset --force")
+        assert cluster.client().nodes.get(machine.name)["metadata"]["uid"] == before
+
+    for _ in range(2):
+        cluster.join(old := cluster.new_machine(), as_master=True)
+    (copy := cluster.new_machine(old.name)).power_off()
+    old.copy_disk(copy.disk)
+    reset_leaves_the_node(copy)
+    old.power_off()
+    cluster.forget(old)
+    master.run(f"kijabi remove {old}")
+    cluster.join(copy, as_master=True)
+    reset_leaves_the_node(old)
