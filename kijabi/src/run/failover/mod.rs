@@ -120,8 +120,10 @@ async fn detect(options: &Options, store: &StoreClient, nodes: &Cache<Node>) {
         endpoints.refresh(client, doubtful.collect()).await;
         join_all(all.iter_mut().map(|it| it.probe(&endpoints, &options.node_name))).await;
 
-        // If most nodes are silent, this machine's network is the likelier cause.
-        let is_cut_off = all.iter().filter(|it| it.misses > 0).count() * 2 > all.len();
+        // If most nodes are silent, this machine's network is the likelier cause. Those that were
+        // lost earlier say nothing about that.
+        let trusted = || all.iter().filter(|it| !is_suspected(&it.node));
+        let is_cut_off = trusted().filter(|it| it.misses > 0).count() * 2 > trusted().count();
         let has_work = all.iter().any(|it| it.misses >= MISSES_MAX || is_suspected(&it.node));
         let acts = has_work && leads(store).await;
         for one in all.iter_mut().filter(|_| is_cut_off || !acts) {
