@@ -22,6 +22,8 @@ use crate::run::up;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const SYNCS: usize = 50;
+/// A slow disk gets fewer syncs, so that it is named before the check times out.
+const MEASURE_MAX: Duration = Duration::from_secs(5);
 /// Half of the store's default heartbeat interval.
 const SYNC_MAX: Duration = Duration::from_millis(50);
 /// The port of the discard protocol, where nothing listens in a pod.
@@ -35,15 +37,15 @@ pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
     let measured = tasks::blocking(move || {
         let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::open(&store, flags, Mode::RUSR)?);
-        let mut times = Vec::new();
-        for _ in 0..SYNCS {
+        let mut times: Vec<Duration> = Vec::new();
+        while times.len() < SYNCS && times.iter().sum::<Duration>() < MEASURE_MAX {
             let start = clock::now();
             file.write_all(&[1; 2_048])?;
             file.sync_data()?;
             times.push(start.elapsed());
         }
         times.sort_unstable();
-        anyhow::Ok(times[SYNCS * 9 / 10])
+        anyhow::Ok(times[times.len() * 9 / 10])
     });
     let time = measured.await.context("the measurement panicked")?.context("cannot measure")?;
     let found = format!("9 of 10 syncs take up to {time:.1?}");
