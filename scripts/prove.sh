@@ -23,6 +23,7 @@ cargo test --workspace --tests --locked -- --ignored --nocapture --test-threads=
 # What operators do to machines, with power cuts; then all cluster tests, the long ones too.
 scripts/cluster-tests.sh tool life --jobs "$(nproc)" \
     "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-20}))"
+scripts/cluster-tests.sh tool soak
 KIJABI_LONG=1 KIJABI_OPERATIONS=1 scripts/cluster-tests.sh
 # All recorded answers of the kubelet and the controller manager; extreme objects; odd hosts.
 KIJABI_CORPUS=all scripts/cluster-tests.sh kubelet controllers

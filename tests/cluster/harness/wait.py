@@ -5,13 +5,14 @@ import time
 TIMEOUT = 120
 
 
-def eventually(check, what=None, timeout=TIMEOUT):
+def eventually(check, what=None, timeout=TIMEOUT, pause=0.05):
     """Calls `check` until it returns a true value, and returns that value.
 
-    A failed assertion, an API error, a missing key and a connection error count as "not yet".
+    A failed assertion, an API error, a missing key and a connection error count as "not yet". A check that
+    starts programs should get a longer first `pause`.
     """
     deadline = time.monotonic() + timeout
-    interval = 0.05
+    interval = pause
     while True:
         try:
             if last := check():
@@ -21,4 +22,4 @@ def eventually(check, what=None, timeout=TIMEOUT):
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {what or check.__qualname__}: {last!r}")
         time.sleep(interval)
-        interval = min(interval * 1.5, 0.5)
+        interval = min(interval * 1.5, max(pause, 0.5))

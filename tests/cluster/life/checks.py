@@ -1,6 +1,7 @@
 """What holds after every step."""
 
 import functools
+import time
 
 from harness import ApiError, container, eventually
 
@@ -26,7 +27,11 @@ def until(cluster, holds):
         cluster.supervise()
         return [holds(cluster)]
 
-    return eventually(look, holds.__name__)[0]
+    began = time.monotonic()
+    [result] = eventually(look, holds.__name__, pause=0.7)
+    if (took := time.monotonic() - began) > 10:
+        cluster.say(f"{holds.__name__} took {took:.0f} s")
+    return result
 
 
 def writes_succeed(cluster):

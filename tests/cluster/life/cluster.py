@@ -3,6 +3,7 @@
 import itertools
 import json
 import re
+import shlex
 import time
 
 from harness import Api, eventually
@@ -16,10 +17,10 @@ JOIN_MASTER = f"{JOIN_WORKER} --certificate-key $(kijabi certs upload)"
 class Cluster:
     """`rng` draws all choices. `cut` are machines that are on but need not work, as in a partition."""
 
-    def __init__(self, lan, rng, program=None, interruptions=0.25):
+    def __init__(self, lan, rng, program=None, interruptions=0.25, write_every=0.2):
         self.lan, self.rng, self.program, self.interruptions = lan, rng, program, interruptions
         self.masters, self.workers, self.cut = [], [], []
-        self.backups, self.generation = [], 0
+        self.backups, self.generation, self.write_every = [], 0, write_every
         # The machine and the claim of a volume that must keep its data.
         self.volume = (None, "")
         # Called before each look at the cluster; each returns True once it is done.
@@ -59,11 +60,13 @@ class Cluster:
         return said
 
     def found(self, *flags):
-        first = self.new_machine()
+        first, self.flags = self.new_machine(), flags
         self.type(first, first.setup_command(" ".join(["kijabi init", *flags])))
         self.masters.append(first)
         self.api = Api(first.file("admin.conf"))
-        self.load = Load(self.api, lambda: [self.client(it).server for it in self.masters if it.is_on])
+        self.load = Load(
+            self.api, lambda: [self.client(it).server for it in self.masters if it.is_on], self.write_every
+        )
         self.lan.callback(self.load.stop)
         return first
 
@@ -82,8 +85,8 @@ class Cluster:
         self.forget(machine)
         return self.type(machine, "kijabi reset --force")
 
-    def status(self, machine):
-        output = machine.attempt("kijabi status -o json 2>/dev/null")[1]
+    def status(self, machine, *variables):
+        output = machine.attempt(f"env {shlex.join(variables)} kijabi status -o json 2>/dev/null")[1]
         assert output, f"no status on {machine}"
         return json.loads(output)
 

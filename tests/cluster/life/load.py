@@ -28,13 +28,15 @@ class Load:
     `kept` are the numbers that must exist, and `undone` those that must not.
     """
 
-    def __init__(self, api, servers):
+    def __init__(self, api, servers, pause=0.2):
         self.api, self.servers = api, servers
         self.kept, self.undone, self.faults = set(), set(), []
         self.tried = self.revision = 0
         self.watched = set()
         self._stopped = threading.Event()
-        self._threads = [threading.Thread(target=it, daemon=True) for it in (self._write, self._watch)]
+        self._threads = [
+            threading.Thread(target=it, daemon=True) for it in (lambda: self._write(pause), self._watch)
+        ]
         for thread in self._threads:
             thread.start()
 
@@ -54,8 +56,8 @@ class Load:
                 api.server = random.choice(servers)
                 yield api
 
-    def _write(self):
-        for self.tried, api in zip(itertools.count(1), self._clients(0.2)):
+    def _write(self, pause):
+        for self.tried, api in zip(itertools.count(1), self._clients(pause)):
             body = {"metadata": {"name": str(self.tried), "labels": {LABEL: ""}}}
             with contextlib.suppress(ApiError, OSError):
                 made = api.request("POST", PATH, json=body, timeout=TIMEOUTS).json()

@@ -9,7 +9,7 @@ import tempfile
 from harness import eventually
 from harness.machines import Lan
 
-from . import belongings, checks, damage, recoveries, steps, troubles
+from . import belongings, checks, damage, failover, recoveries, steps, troubles
 from .cluster import Cluster
 
 STEPS = {
@@ -22,6 +22,7 @@ STEPS = {
         steps.replace,
         steps.move_worker,
         steps.move_master,
+        steps.second_address,
         steps.roll_back,
         damage.lose_file,
         steps.delete_node,
@@ -40,7 +41,9 @@ STEPS = {
         troubles.roll_back_past_ca,
         troubles.wrong_clock,
         troubles.clone,
+        troubles.lost_masters_return,
         troubles.full_store,
+        troubles.full_disk,
         troubles.slow_disk,
         troubles.failing_backups,
     )
@@ -66,7 +69,7 @@ def live(seed, names, thorough=True):
     replay = f"{OLDER}={older} {replay}" if older else replay
     print(f"== {replay}", flush=True)
     with Lan() as lan:
-        cluster = Cluster(lan, random.Random(seed), older)
+        cluster = Cluster(lan, random.Random(seed), older, write_every=0.7 if thorough else 0.2)
         try:
             # An older build may lack the commands that other steps use.
             run(cluster, seed, sorted(names, key=lambda name: bool(older) and name != "upgrade"), thorough)
@@ -79,7 +82,8 @@ def live(seed, names, thorough=True):
 
 def run(cluster, seed, names, thorough):
     masters, workers = cluster.rng.choice([1, 1, 1, 2, 3, 3, 4, 5]), cluster.rng.choice([0, 1, 1, 2])
-    cluster.found()
+    options = [*failover.FLAGS, "--secrets-encryption"] if thorough and not cluster.program else []
+    cluster.found(*(it for it in options if random.Random(f"{it} {seed}").random() < 0.5))
     for as_master in [True] * (masters - 1) + [False] * workers:
         cluster.join(cluster.new_machine(), as_master)
     if cluster.program:
@@ -93,9 +97,14 @@ def run(cluster, seed, names, thorough):
         cluster.say(f"-- {name}")
         cluster.rng = random.Random(f"{seed} {number}")
         STEPS[name](cluster)
+        if thorough:
+            # Before the rollout replaces the pods that have been through the step.
+            checks.until(cluster, belongings.old_service_answers)
         checks.check(cluster)
         if thorough:
             belongings.check(cluster)
         cluster.remedies.clear()
     steps.need(cluster)
+    if thorough:
+        belongings.come_back_elsewhere(cluster)
     cluster.say(f"passed with {cluster.load.tried} writes tried")

@@ -5,7 +5,7 @@ import shutil
 
 from harness import ApiError, eventually
 
-from . import checks
+from . import checks, verdicts
 from .load import PATH, TIMEOUTS
 
 MASTERS_MAX, WORKERS_MAX = 5, 3
@@ -93,7 +93,8 @@ def replace(cluster):
     cluster.say(f"{new} at {new.address} replaces {lost} at {lost.address}")
     checks.until(cluster, checks.writes_succeed)
     if not name and not address and was_master:
-        cluster.type(cluster.rng.choice(cluster.masters), f"kijabi remove {lost}")
+        master = cluster.rng.choice(cluster.masters)
+        cluster.type(master, verdicts.remedy(cluster, master, f"kijabi remove {lost}"))
     elif not name or not address:
         cluster.client().nodes.delete(lost.name)
     cluster.join(new, was_master)
@@ -120,6 +121,18 @@ def move_master(cluster):
     # Workers cannot find the only master at a new address.
     need(cluster, masters=3 if cluster.workers or len(cluster.masters) > 1 else 1)
     readdress(cluster, cluster.rng.choice(cluster.masters))
+
+
+def second_address(cluster):
+    """Another address, such as keepalived's, is the primary one of the interface until the next boot."""
+    machine, primary = victim(cluster), cluster.lan.new_address()
+    cluster.say(f"{machine} boots with {primary} before its own address")
+    power_off(cluster, machine)
+    own, machine.address = machine.address, primary
+    machine.boot()
+    machine.address = own
+    machine.run(f"ip address add {own}/24 dev eth0")
+    machine.start()
 
 
 def roll_back(cluster):
@@ -177,6 +190,11 @@ def isolate(cluster, machine, incoming, outgoing):
     machine.run(f"nft 'table inet partition {{ {' '.join(rules)} }}'")
     cluster.cut.append(machine)
     checks.check(cluster)
+    witness = cluster.working(cluster.masters)[0]
+    if "" in (incoming, outgoing):
+        verdicts.complains(cluster, witness, machine.name)
+    else:
+        verdicts.diagnoses(witness, rf"\b({machine}|{machine.address})\b")
     cluster.say("the partition ends")
     machine.run("nft delete table inet partition")
     cluster.cut.remove(machine)
@@ -237,4 +255,5 @@ def dead_webhook(cluster):
     blackout(cluster)
     checks.until(cluster, all_are_back)
     checks.until(cluster, writes_fail)
-    cluster.client().resource(kind).delete("dead")
+    command = verdicts.diagnoses(cluster.masters[0], "kubectl delete .*")
+    cluster.masters[0].run(f"KUBECONFIG=$KIJABI_DATA/admin.conf {command}")

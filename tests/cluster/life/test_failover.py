@@ -8,7 +8,7 @@ import time
 import pytest
 
 from harness import eventually
-from life import checks, failover, long, troubles
+from life import checks, failover, long, troubles, verdicts
 from life.failover import FLOATING, endpoints, serve
 
 ARP = 0x0806
@@ -31,7 +31,7 @@ def test_services_avoid_a_dead_worker_but_keep_their_last_endpoints(cluster):
     worker.power_off()
     eventually(lambda: endpoints(cluster, "both") == [master.name])
     cluster.api.endpoints.wait("both", lambda it: it["subsets"][0]["notReadyAddresses"])
-    troubles.complains(cluster, master, f"nodes that do not answer: {worker}")
+    verdicts.complains(cluster, master, f"nodes that do not answer: {worker}")
     assert endpoints(cluster, "only") == [worker.name]
     worker.power_on()
     eventually(lambda: endpoints(cluster, "both") == [master.name, worker.name])
@@ -45,10 +45,22 @@ def test_a_power_cut_moves_all_but_stateful_pods(cluster):
     serve(cluster, "stays", 3, tolerations=[{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}])
     print(seconds := failover.measure(cluster, port))
     # Below Kubernetes' timing. tools/failover.py gives the figures.
-    assert seconds.pop("stateless pods") < 50 and max(seconds.values()) < 15
+    assert seconds.pop("stateless pods") < 50 and max(seconds.values()) < 13
     evicted = [it["metadata"] for it in cluster.client().pods.list() if "deletionTimestamp" in it["metadata"]]
     assert {it["labels"]["app"] for it in evicted} - {"new"} == {"web"}
     checks.nothing_is_lost(cluster)
+
+
+@long
+def test_a_worker_that_was_lost_earlier_does_not_hide_the_next(cluster):
+    master = cluster.found("--node-monitor-grace-period=1h")
+    for _ in range(2):
+        cluster.join(cluster.new_machine(), as_master=False)
+    serve(cluster, "all", 3)
+    for worker in cluster.workers:
+        worker.power_off()
+        eventually(lambda: worker.name not in endpoints(cluster, "all"), timeout=30)
+    assert endpoints(cluster, "all") == [master.name]
 
 
 @long
@@ -65,6 +77,7 @@ def test_no_false_alarm_and_never_two_holders(cluster):
             holds = [it for it in cluster.masters * 2 if f"{FLOATING}/32" in it.run("ip -4 address")]
             assert len({it for it in holds if holds.count(it) == 2}) <= 1, holds
             seen.update(holds)
+            time.sleep(0.05)
         return seen
 
     def logged(text):
@@ -73,6 +86,10 @@ def test_no_false_alarm_and_never_two_holders(cluster):
     switch = troubles.prepare_slow_disks(cluster, cluster.masters)
     eventually(lambda: all(it["leaseDurationSeconds"] <= 6 for it in failover.leases(cluster)))
     lapses = logged("no longer leader")
+    # The kernel shares the processors among sessions.
+    spin = "setsid --fork timeout 15 sh -c 'while :; do :; done' >/dev/null 2>&1"
+    worker.run(f"for _ in $(seq $((4 * $(nproc)))); do {spin}; done")
+    assert len(observe(15)) == 1
     switch.touch()
     worker.stop()
     [holder] = observe(25)

@@ -12,21 +12,13 @@ from harness.machines import Machine, compiled, shifted
 from . import checks
 from .cluster import Cluster
 from .steps import need, power_off, victim
+from .verdicts import complains, diagnoses, remedy
 
 SLOW_SYNC = """#include <sys/syscall.h>
 #include <unistd.h>
 static int slowly(long call, int file) { if (!access(SWITCH, F_OK)) usleep(700000); return syscall(call, file); }
 int fsync(int file) { return slowly(SYS_fsync, file); }
 int fdatasync(int file) { return slowly(SYS_fdatasync, file); }"""
-
-
-def complains(cluster: Cluster, machine: Machine, text: str) -> str:
-    def problem() -> str:
-        problems = cluster.status(machine)["problems"]
-        assert (found := [it for it in problems if text in it]), problems
-        return found[0]
-
-    return eventually(problem, f"{text!r} in the status of {machine}")
 
 
 def reset_as_told(cluster: Cluster, machine: Machine, why: str) -> None:
@@ -78,13 +70,16 @@ def roll_back_past_ca(cluster: Cluster) -> None:
 
 
 def wrong_clock(cluster: Cluster) -> None:
-    need(cluster, masters=3)
-    master, other = cluster.rng.sample(cluster.masters, 2)
-    offset = cluster.rng.choice(["-2m", "+8h", "+45d", "+2y"])
-    cluster.say(f"{master} starts at {offset}")
-    master.restart(*shifted(offset))
-    complains(cluster, other, "clock")
-    master.restart()
+    machine, offset = victim(cluster), cluster.rng.choice(["-2d", "-2m", "+8h", "+45d", "+2y"])
+    cluster.say(f"{machine} starts at {offset}")
+    machine.restart(*shifted(offset))
+    complains(cluster, machine, "clock", *shifted(offset))
+    other = next(it for it in cluster.masters if it is not machine)
+    if machine in cluster.masters and offset != "-2d":
+        complains(cluster, other, "clock")
+    else:
+        diagnoses(other, rf"\b({machine}|{machine.address})\b")
+    machine.restart()
 
 
 def boot_copy(cluster: Cluster, machine: Machine) -> None:
@@ -100,6 +95,23 @@ def clone(cluster: Cluster) -> None:
     machine = victim(cluster, masters=1)
     cluster.say(f"a copy of {machine} boots")
     boot_copy(cluster, machine)
+
+
+def lost_masters_return(cluster: Cluster) -> None:
+    need(cluster, masters=3)
+    survivor, *lost = cluster.rng.sample(cluster.masters, len(cluster.masters))
+    received, _ = cluster.load.list(cluster.client(survivor))
+    power_off(cluster, *lost)
+    for machine in lost:
+        cluster.forget(machine)
+    cluster.say(f"{survivor} recovers as told")
+    survivor.run(f"echo y | {remedy(cluster, survivor, 'kijabi recover')}")
+    cluster.load.kept = received
+    for machine in lost:
+        machine.power_on()
+    for machine in lost:
+        reset_as_told(cluster, machine, "recovered without this machine")
+        machine.power_off()
 
 
 def full_store(cluster: Cluster) -> None:
@@ -127,6 +139,16 @@ def full_store(cluster: Cluster) -> None:
         checks.until(cluster, checks.writes_succeed)
 
 
+def full_disk(cluster: Cluster) -> None:
+    machine = victim(cluster)
+    cluster.say(f"{machine}'s disk is full")
+    machine.attempt("fallocate --length 2G $KIJABI_DATA/filler")
+    complains(cluster, next(it for it in cluster.masters if it is not machine), machine.name)
+    machine.run("rm $KIJABI_DATA/filler; sync --file-system $KIJABI_DATA")
+    # As the status says, DiskPressure would otherwise last five more minutes.
+    machine.restart()
+
+
 def prepare_slow_disks(cluster: Cluster, masters: list[Machine]) -> Path:
     """Restarts the machines. Their syncs take 700 ms while the returned file exists."""
     switch, library = cluster.lan.directory / "slow", cluster.lan.directory / "slow.so"
@@ -140,9 +162,10 @@ def prepare_slow_disks(cluster: Cluster, masters: list[Machine]) -> Path:
 
 def slow_disk(cluster: Cluster) -> None:
     need(cluster)
-    switch = prepare_slow_disks(cluster, [cluster.rng.choice(cluster.masters)])
+    switch = prepare_slow_disks(cluster, [master := cluster.rng.choice(cluster.masters)])
     switch.touch()
     checks.check(cluster)
+    diagnoses(master, "a faster disk", f"LD_PRELOAD={switch}.so")
     switch.unlink()
 
 
@@ -152,7 +175,9 @@ def failing_backups(cluster: Cluster) -> None:
     place.write_text("not a directory")
     configure(master, "backup", {"folder": str(place), "every": "10s", "keep": 2})
     complains(cluster, cluster.rng.choice(cluster.masters), "the last scheduled backup")
+    master.stop()
     place.unlink()
+    master.start()
     checks.until(cluster, checks.status_is_healthy)
     assert list(place.glob("cluster-*.tar"))
     configure(master, "backup", None)
