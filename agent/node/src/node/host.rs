@@ -132,3 +132,20 @@ impl Host {
             Some(NodeFeatures { supplemental_groups_policy: Some(self.features.strict_groups) });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_pressure_outlasts_the_shortage_by_the_transition_period() {
+        let mut host = Host::default();
+        host.settings.eviction_pressure_transition_period = Duration::from_secs(300);
+        let ago = |seconds| Some(clock::now() - Duration::from_secs(seconds));
+        *host.last_short.lock() = [ago(200), ago(301), None];
+        let Pressure { memory, disk, pid } = host.recent_pressure(Path::new("/"));
+        assert_eq!([memory, disk, pid], [true, false, false]);
+    }
+}

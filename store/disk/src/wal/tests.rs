@@ -579,3 +579,16 @@ fn what_is_left_to_the_caller_is_written_by_it_or_with_what_follows() {
     wal.close();
     assert_eq!(all(&open(&vfs).unwrap()).len() as u64, left + 2);
 }
+
+#[test]
+fn a_decoded_vote_does_not_keep_its_segment_in_memory() {
+    let vote = Bytes::from("vote");
+    let state = Record::State { vote: Some(vote.clone()), purged: None, committed: None };
+    for record in [Record::Vote(vote), state] {
+        let (mut segment, salt) = (Vec::new(), frame::salt(1, 2));
+        frame::encode(&mut segment, salt, 0, &record);
+        let segment = Bytes::from(segment);
+        let _decoded = frame::decode(&segment, 0, Some(salt), 1 << 20).unwrap();
+        assert!(segment.is_unique());
+    }
+}
