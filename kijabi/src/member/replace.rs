@@ -231,7 +231,7 @@ mod tests {
     fn a_folder_with_data_is_not_started_on() {
         let dir = tempfile::tempdir().unwrap();
         let flags = [format!("--data-dir={}", dir.path().display())];
-        let config = parse(&flags, &[]).unwrap();
+        let (config, _) = parse(&flags, &[]).unwrap();
         check_folder(&config).unwrap();
         std::fs::create_dir(dir.path().join("member")).unwrap();
         let error = check_folder(&config).unwrap_err().to_string();
