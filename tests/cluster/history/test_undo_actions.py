@@ -206,7 +206,7 @@ def test_an_upgrade_that_grew_a_claim(hollow, sh):
     sh(APPLY, listed([small]))
     volume_of(hollow, "data")
     sh(APPLY, listed([large, typed("v1", "ConfigMap", named("new"))]))
-    has(sh("kijabi undo -y"), "configmap/new", "to be deleted", "cannot shrink")
+    has(sh("kijabi undo -y"), "cannot shrink", f"configmap/new in namespace {hollow.namespace} deleted")
 
 
 def test_no_database_starts_on_claims_that_could_not_be_examined(hollow, sh):
