@@ -10,8 +10,8 @@ use super::{MILLISECOND, SECOND};
 use crate::linear::Violation;
 use crate::schedule::{Disk, Names};
 
-/// The syncs that a restarted member is given to open its data and to install a snapshot.
-const SYNCS_TO_START: u64 = 60;
+/// The syncs that a restarted member is given to open its data and to catch up.
+const SYNCS_TO_START: u64 = 30;
 /// The lookups in a row that members are given to connect to each other.
 const LOOKUPS_TO_CONNECT: u64 = 2;
 /// A large snapshot may take long, so it is only called hung after 30 election timeouts.
