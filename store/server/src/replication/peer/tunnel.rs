@@ -35,8 +35,7 @@ pub(crate) fn is_offer<B>(request: &http::Request<B>) -> bool {
 pub(super) fn sending() -> (DuplexStream, Chunks) {
     let (writer, reader) = tokio::io::duplex(CHUNK_BYTES);
     let chunk = |read: io::Result<_>| std::future::ready(read.ok().map(|data| Chunk { data }));
-    let pieces = async move { ReaderStream::with_capacity(reader, CHUNK_BYTES) };
-    (writer, futures::stream::once(pieces).flatten().filter_map(chunk).boxed())
+    (writer, ReaderStream::with_capacity(reader, CHUNK_BYTES).filter_map(chunk).boxed())
 }
 
 pub(super) fn join(received: Streaming<Chunk>, writer: DuplexStream) -> Box<dyn Stream> {
@@ -78,8 +77,7 @@ impl Tunnels {
         taken.await.ok()
     }
 
-    /// A connection that was begun at `began` has not reached the member. One whose certificate is
-    /// refused, on either side, must not be replaced by a tunnel.
+    /// A connection that was begun at `began` has not reached the member. A TLS error opens no tunnel.
     pub(super) fn failed(&self, member: u64, began: Instant, error: Option<io::ErrorKind>) {
         let is_tls = error == Some(io::ErrorKind::InvalidData);
         self.0.lock().entry(member).or_default().failed = (!is_tls).then_some(began);
