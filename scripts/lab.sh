@@ -33,7 +33,7 @@ data() { echo "$folder/$1/data"; }
 machines() { [ -d "$folder" ] && ls "$folder" | grep -vE '^(bin|cgroup|hosts)$' || true; }
 
 # `ip netns exec` gives a command its own /sys, in which the cgroups are missing. Each machine also gets
-# its own /var/lib/kubelet, where CSI drivers and device plugins register. The labs' copies of the cgroups
+# its own /var/lib/kubelet and /run/netns, for its pods and plugins. The labs' copies of the cgroups
 # are then unmounted: runc uses the first that it finds, which may go away with another lab.
 within() {
     local machine=$1 pid
@@ -47,9 +47,11 @@ within() {
     mkdir -p "$folder/$machine/kubelet" /var/lib/kubelet
     # shellcheck disable=SC2016 # the inner shell expands them
     MACHINE=$machine ip netns exec "$(space "$machine")" sh -ec \
-        'mount --rbind "$0" /sys/fs/cgroup; mount --bind "$1" /var/lib/kubelet; shift
+        'mount --rbind "$0" /sys/fs/cgroup
+        # containerd would judge propagation by a covered mount, which an agent on the host has left.
+        umount -lq /var/lib/kubelet || true; mount --bind "$1" /var/lib/kubelet; shift
         findmnt -rn -t tmpfs,cgroup2 -o TARGET | grep "/cgroup$" | grep -v ^/sys/ | xargs -r umount -lq || true
-        . "${KIJABI_LAB_BOOT:-/dev/null}"; exec "$@"' \
+        . "${KIJABI_LAB_BOOT:-/dev/null}"; mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns; exec "$@"' \
         "$folder/cgroup" "$folder/$machine/kubelet" "$@"
 }
 known() { [ -d "$folder/$1" ] || fail "there is no machine $1; there are: $(machines | tr '\n' ' ')"; }

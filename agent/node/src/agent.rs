@@ -35,7 +35,7 @@ use crate::stats::Stats;
 use crate::volume::Volumes;
 use crate::volume::image::Mounter;
 use crate::volume::local_path::LocalPath;
-use crate::{Config, Error};
+use crate::{AddOns, Config, Error};
 
 /// How often our containerd is looked at.
 const RUNTIME_LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -53,17 +53,23 @@ pub async fn run_with_admin(
     admin: Option<AdminHandler>,
     shutdown: Shutdown,
 ) -> Result<(), Error> {
-    // With a hardened host's 077, pods that are not root could not use what the agent and containerd
-    // create for them. Private files are given their modes explicitly.
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    let paths = Paths::new(&config.data_dir);
-    crate::format::check(&paths.data)?;
+    run_with_add_ons(config, AddOns::default(), admin, shutdown).await
+}
+
+/// The same beside add-ons that do a part of the work.
+pub async fn run_with_add_ons(
+    config: Config,
+    add_ons: AddOns,
+    admin: Option<AdminHandler>,
+    shutdown: Shutdown,
+) -> Result<(), Error> {
+    let paths = prepare_directories(&config)?;
     let server = match &config.server {
         Some(server) => Some(Bound::bind(server).await?.delegating(config.client.clone())),
         None => None,
     };
     let runtime = runtime(&config, &paths).await?;
-    let host = Arc::new(host(&config, &paths, runtime.as_ref()).await?);
+    let host = Arc::new(Host { add_ons, ..host(&config, &paths, runtime.as_ref()).await? });
     let facts = facts(&config, &host, runtime.version().await?, server.as_ref());
     let directory = Directory::new();
     let source = Arc::new(Kube::new(config.client.clone(), directory.services.clone()));
@@ -115,6 +121,18 @@ pub async fn run_with_admin(
     Ok(())
 }
 
+fn prepare_directories(config: &Config) -> Result<Paths, Error> {
+    // With a hardened host's 077, pods that are not root could not use what the agent and containerd
+    // create for them. Private files are given their modes explicitly.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let paths = Paths::new(&config.data_dir);
+    crate::format::check(&paths.data)?;
+    if let Err(error) = crate::mounts::make_shared(&config.kubelet_dir) {
+        tracing::warn!(%error, "mounts below {} will not propagate", config.kubelet_dir.display());
+    }
+    Ok(paths)
+}
+
 async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<Host, Error> {
     let apparmor = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     let (socket, snapshotter) = match &config.runtime_endpoint {
@@ -126,6 +144,8 @@ async fn host(config: &Config, paths: &Paths, runtime: &dyn Runtime) -> Result<H
         machine: Machine::read(&paths.data),
         features: runtime.features().await?,
         has_apparmor: apparmor.is_ok_and(|enabled| enabled.starts_with('Y')),
+        has_selinux: config.runtime_endpoint.is_some()
+            && std::path::Path::new("/sys/fs/selinux/enforce").exists(),
         data_dir: paths.data.clone(),
         kubelet_dir: config.kubelet_dir.clone(),
         cgroups: Cgroups::discover("/sys/fs/cgroup".as_ref()),
@@ -172,6 +192,15 @@ fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
     });
     let plugins = devices::run(registry, shutdown.clone());
     tasks::spawn_until("device-plugins", shutdown.clone(), plugins);
+    if let Some(volumes) = shared.volumes.clone() {
+        let (node, devices) = (shared.clone(), shared.host.devices.clone());
+        let lister =
+            devices::Lister { devices, volumes, pods: Box::new(move || node.known.pods()) };
+        let (directory, stop) = (config.kubelet_dir.join("pod-resources"), shutdown.clone());
+        tasks::spawn_until("pod-resources", shutdown.clone(), async move {
+            lister.run(&directory, stop).await;
+        });
+    }
     let node = shared.clone();
     tasks::spawn_until("node-shutdown", shutdown.clone(), async move {
         crate::node::shutdown::run(&node.host, &node.known, &node.orders).await;

@@ -9,6 +9,7 @@ pub mod api;
 mod blocking;
 mod capabilities;
 mod cgroups;
+mod cloud;
 mod command;
 pub mod components;
 pub mod containerd;
@@ -28,6 +29,7 @@ mod known;
 pub mod limits;
 pub mod log_file;
 mod metrics;
+mod mounts;
 mod network;
 pub mod node;
 mod orders;
@@ -35,6 +37,7 @@ pub mod packages;
 mod paths;
 mod plugins;
 pub mod pod;
+mod pod_dirs;
 mod pod_logs;
 mod pod_resources;
 mod pod_spec;
@@ -55,8 +58,9 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Taint;
 
-pub use agent::{run, run_with_admin};
+pub use agent::{run, run_with_add_ons, run_with_admin};
 pub use cgroups::missing_controllers;
+pub use cloud::Cloud;
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;
@@ -80,7 +84,7 @@ pub struct Config {
     pub client: kube::Client,
     /// The agent's own folder: containerd, pod volumes, logs. [`teardown`] removes it.
     pub data_dir: PathBuf,
-    /// Where CSI drivers look for this node's registry and volumes (the kubelet's `--root-dir`).
+    /// Where add-ons look for plugin sockets and pods' volumes (the kubelet's `--root-dir`).
     pub kubelet_dir: PathBuf,
     /// An existing CRI socket; without it the agent runs its own containerd under `data_dir`.
     pub runtime_endpoint: Option<PathBuf>,
@@ -117,6 +121,14 @@ pub struct Config {
     pub components: Vec<&'static str>,
     /// The node's HTTPS server; none: no logs can be fetched from this node.
     pub server: Option<ServerConfig>,
+}
+
+/// What the agent leaves to add-ons.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct AddOns {
+    /// The node's place in a cloud.
+    pub cloud: Cloud,
 }
 
 /// The node's HTTPS server (the kubelet's port 10250).

@@ -1,8 +1,9 @@
-//! The flags of `init`, `join` and `agent` that locate a node's CNI and CSI plugins.
+//! The flags of `init`, `join` and `agent` for a node's CNI and CSI plugins and its cloud.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
-use kijabi_agent::ExternalCni;
+use kijabi_agent::{Cloud, ExternalCni};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PluginFlags {
@@ -13,12 +14,29 @@ pub(crate) struct PluginFlags {
     /// Directory of that plugin's programs.
     #[arg(long = "cni-bin-dir", value_name = "DIR", value_parser = absolute, default_value = "/opt/cni/bin", requires = "cni_conf")]
     cni_bin: PathBuf,
-    /// Directory for CSI drivers, device plugins and seccomp profiles; /var/lib/kubelet if not given.
+    /// Directory for pods' volumes, plugin sockets and seccomp profiles; /var/lib/kubelet if not given.
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub(crate) root_dir: Option<PathBuf>,
+    /// Leave the Node's initialization and addresses to a cloud controller manager.
+    #[arg(long, value_parser = ["external"])]
+    cloud_provider: Option<String>,
+    /// This machine's name in its cloud, for the Node's spec.providerID.
+    #[arg(long, value_name = "ID")]
+    provider_id: Option<String>,
+    /// The address that the Node shows as its ExternalIP.
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "cloud_provider")]
+    node_external_ip: Option<IpAddr>,
 }
 
 impl PluginFlags {
+    pub(crate) fn cloud(&self) -> Cloud {
+        let mut cloud = Cloud::default();
+        cloud.external_provider = self.cloud_provider.is_some();
+        cloud.provider_id.clone_from(&self.provider_id);
+        cloud.external_ip = self.node_external_ip;
+        cloud
+    }
+
     pub(crate) fn cni(&self) -> Option<ExternalCni> {
         Some(ExternalCni { conf_dir: self.cni_conf.clone()?, bin_dir: self.cni_bin.clone() })
     }

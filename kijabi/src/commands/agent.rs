@@ -29,6 +29,8 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
     config.network = args.network.options();
+    let mut add_ons = kijabi_agent::AddOns::default();
+    add_ons.cloud = args.plugins.cloud();
     config.cni = args.plugins.cni();
     config.kubelet_dir = args.plugins.root_dir.unwrap_or(config.kubelet_dir);
     config.runtime_endpoint = args.container_runtime_endpoint;
@@ -45,7 +47,8 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
         let bind = ([0, 0, 0, 0], args.port).into();
         config.server = Some(ServerConfig { bind, cert, key, client_ca });
     }
-    alone(AGENT, config, kijabi_agent::run, shutdown).await
+    let run = |(config, add_ons), stop| kijabi_agent::run_with_add_ons(config, add_ons, None, stop);
+    alone(AGENT, (config, add_ons), run, shutdown).await
 }
 
 /// `key=value` pairs.

@@ -221,11 +221,18 @@ fn is_passing(error: &anyhow::Error) -> bool {
 async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (name, address) = (settings.node_name.as_str(), settings.node_ip);
     let nodes: Api<Node> = Api::all(client.clone());
-    if nodes.get_opt(name).await.context("cannot get the Node")?.is_none() {
+    let known = nodes.get_opt(name).await.context("cannot get the Node")?;
+    let mut shown = known.iter().filter_map(|it| it.status.as_ref()?.addresses.as_ref()).flatten();
+    if settings.cloud.external_provider && shown.any(|it| it.address == address.to_string()) {
+        return Ok(());
+    }
+    if known.is_none() {
         // A node may set its taints only when it registers.
         let spec = json!({"taints": settings.taints()?});
-        let node = kijabi_client::json::decode(&json!({"metadata": {"name": name}, "spec": spec}));
-        let node: Node = node.context("a name makes a Node")?;
+        let notes = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+        let node = json!({"metadata": {"name": name, "annotations": notes}, "spec": spec});
+        let mut node: Node = kijabi_client::json::decode(&node).context("a name makes a Node")?;
+        settings.cloud.register(&mut node, address);
         nodes.create(&PostParams::default(), &node).await.context("cannot register the Node")?;
     }
     let addresses = json!([{"type": "InternalIP", "address": address.to_string()},

@@ -56,6 +56,9 @@ pub(crate) struct Settings {
     /// Backend, MTU and the other choices for the network.
     #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
     pub(crate) network: kijabi_network::Options,
+    /// The node's place in a cloud.
+    #[serde(default, skip_serializing_if = "kijabi_agent::Cloud::is_default")]
+    pub(crate) cloud: kijabi_agent::Cloud,
     /// The kubelet's root directory, if it is not the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_dir: Option<PathBuf>,
@@ -163,6 +166,7 @@ impl Settings {
             container_runtime_endpoint: None,
             cni: None,
             network: kijabi_network::Options::default(),
+            cloud: kijabi_agent::Cloud::default(),
             root_dir: None,
             api_servers: Vec::new(),
             restored_from: None,

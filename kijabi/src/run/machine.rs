@@ -349,8 +349,11 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    roles.start(clients::AGENT, (config, lasting.upgrades.clone()), |(config, upgrades), stop| {
-        kijabi_agent::run_with_admin(config, Some(upgrades), stop)
+    let mut add_ons = kijabi_agent::AddOns::default();
+    add_ons.cloud = settings.cloud.clone();
+    let options = (config, add_ons, lasting.upgrades.clone());
+    roles.start(clients::AGENT, options, |(config, add_ons, upgrades), stop| {
+        kijabi_agent::run_with_add_ons(config, add_ons, Some(upgrades), stop)
     });
     Ok(())
 }

@@ -261,6 +261,7 @@ pub(crate) fn machine_settings(
     settings.kubelet_port = machine.kubelet_port;
     settings.local_api_port = machine.local_api_port;
     settings.cni = machine.plugins.cni();
+    settings.cloud = machine.plugins.cloud();
     settings.network = machine.network.options();
     settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);

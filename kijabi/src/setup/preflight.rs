@@ -141,6 +141,10 @@ fn check_runtime(data: &Path, add: &mut impl FnMut(bool, &str, String)) {
         );
         add(controller != "pids", "SystemVerification", text);
     }
+    if Path::new("/sys/fs/selinux/enforce").exists() {
+        let text = "SELinux is on, but pods are not confined by it, and their seLinuxOptions have no effect";
+        add(false, "SELinux", text.into());
+    }
     let paths = Paths::new(&data.join(crate::machine::layout::AGENT_FOLDER));
     if let Some(file) = registries::file(&paths) {
         let texts = match registries::read(&file) {

@@ -16,7 +16,7 @@ import grpc
 from . import lab
 from .api import ApiError
 
-STAGE_UNSTAGE_VOLUME, EXPAND_VOLUME = 1, 3
+STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, EXPAND_VOLUME = 1, 2, 3
 
 
 def field(number, value):
@@ -53,8 +53,8 @@ class NodePlugin(grpc.GenericRpcHandler):
     those in `hanging` do not answer.
     """
 
-    def __init__(self, driver, node):
-        self.driver, self.node = driver, node
+    def __init__(self, driver, node, id=None):
+        self.driver, self.node, self.id = driver, node, id or f"id-{node}"
         self.calls, self.failing, self.staged, self.published = {}, set(), set(), {}
         self.hanging = set()
         self.server = grpc.server(ThreadPoolExecutor(1), [self])
@@ -91,10 +91,15 @@ class NodePlugin(grpc.GenericRpcHandler):
         assert request[1], request.text(2)
 
     def NodeGetInfo(self, request):
-        return field(1, f"id-{self.node}") + field(2, 16)
+        return field(1, self.id) + field(2, 16)
 
     def NodeGetCapabilities(self, request):
-        return b"".join(field(1, field(1, field(1, it))) for it in (STAGE_UNSTAGE_VOLUME, EXPAND_VOLUME))
+        able = (STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, EXPAND_VOLUME)
+        return b"".join(field(1, field(1, field(1, it))) for it in able)
+
+    def NodeGetVolumeStats(self, request):
+        """30 of 100 bytes are used."""
+        return field(1, field(1, 70) + field(2, 100) + field(3, 30) + field(4, 1))
 
     def NodeStageVolume(self, request):
         assert request.map(2) == {"node": self.node}, "not attached"

@@ -57,7 +57,8 @@ def empty_machine():
     """A node that is not started, in new network and mount namespaces. The calling thread joins that network."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kj-")))
-        script = 'mkdir -p "$0" "$1" && mount --bind "$0" "$1" && ip link set lo up && echo && exec cat'
+        script = 'mkdir -p "$0" "$1" /run/netns; umount -lq "$1"; mount --bind "$0" "$1"'
+        script += " && mount -t tmpfs tmpfs /run/netns && ip link set lo up && echo && exec cat"
         command = ["unshare", "--net", "--mount", "--propagation=slave", "sh", "-c", script]
         command += [directory / "kubelet", "/var/lib/kubelet"]
         holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))

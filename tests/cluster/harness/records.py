@@ -90,7 +90,7 @@ class Plugins(contextlib.ExitStack):
         uid = api.start(pod(POD, main, volumes=volumes, resourceClaims=claims))["metadata"]["uid"]
         [volume] = self.kubelet.glob(f"pods/{uid}/volumes/*csi/*/vol_data.json")
         return {
-            "agent-devices.pb": self.node.agent / "pods" / uid / "devices",
-            "agent-claim.json": self.node.agent / "pods" / uid / "resource-claims" / claimed,
+            "agent-devices.pb": self.kubelet / "pods" / uid / "devices",
+            "agent-claim.json": self.kubelet / "pods" / uid / "resource-claims" / claimed,
             "agent-volume.json": volume,
         }

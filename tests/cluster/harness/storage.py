@@ -32,6 +32,18 @@ def claim(name, size="8Mi", **spec):
     }
 
 
+def sized_class(api):
+    """The name of a class whose volumes are file systems of the claim's size: that of the namespace."""
+    if api.namespace not in api.storageclasses.names():
+        changes = {"metadata": {"name": api.namespace}, "parameters": {"enforceSize": "true"}}
+        api.storageclasses.create(api.storageclasses.wait("local-path") | changes)
+    return api.namespace
+
+
+def sized_claim(api, name, size):
+    api.persistentvolumeclaims.create(claim(name, size, storageClassName=sized_class(api)))
+
+
 def persistent_volume(name, size="8Mi", **spec):
     return {
         "metadata": {"name": name},

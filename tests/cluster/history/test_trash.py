@@ -12,7 +12,7 @@ from harness.objects import named
 from harness.pods import condition
 from harness.private_node import NAME, empty_machine
 from harness.servers import stop
-from harness.storage import claim, mounting
+from harness.storage import mounting, sized_claim
 from harness.workloads import wait_pods
 
 from .test_api import TOKENS, grant, refused, rule
@@ -197,7 +197,7 @@ def test_a_tenant_takes_a_volume_back_and_the_trash_gives_way(tmp_path):
         alice = editor(api, Shell(api.kubeconfig, tmp_path, api.namespace), "alice")
 
         def use_and_delete(name, size):
-            api.persistentvolumeclaims.create(claim(name, size))
+            sized_claim(api, name, size)
             api.run(mounting(name, {"data": name}, f"echo {name} >/data/file"))
             api.pods.delete(name)
             alice(f"kubectl delete pvc/{name}")

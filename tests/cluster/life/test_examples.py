@@ -47,7 +47,7 @@ def test_storage_and_scheduling(cluster, master):
     eventually(lambda: [apply(master, example("storage.md", "yaml"))])
     api = cluster.client()
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
-    api.persistentvolumeclaims.create(named("data", spec=claim | {"storageClassName": "local-directory"}))
+    api.persistentvolumeclaims.create(named("data", spec=claim | {"storageClassName": "local-sized"}))
 
     def user(name, script):
         main = container(script, volumeMounts=[{"name": "data", "mountPath": "/data"}])
@@ -57,7 +57,7 @@ def test_storage_and_scheduling(cluster, master):
     eventually(lambda: api.serviceaccounts.get("default"))
     api.run(user("writer", "echo kept >/data/file"))
     volume = api.persistentvolumeclaims.get("data")["spec"]["volumeName"]
-    assert master.file(f"agent/volumes/{volume}/file").read_text() == "kept\n"
+    assert master.file(f"agent/volumes/{volume}").stat().st_size == 16 << 20
 
     paste(master, f"kubectl delete pod writer; rm -r $KIJABI_DATA/agent/volumes/{volume}")
     api.pods.create(user("reader", "test ! -e /data/file"))

@@ -12,7 +12,7 @@ from harness import container, crds, eventually, lab, pod
 from harness.monitoring import EXAMPLES, Prometheus, Samples, dashboard_queries, get, scraper_token
 from harness.network import expose, slices
 from harness.servers import Servers
-from harness.storage import claim, mounting
+from harness.storage import mounting, sized_claim
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 
@@ -81,7 +81,7 @@ def grown(scrape, before):
 def api(module_api, before):
     """A namespace with the pod `web`, which has a claim and a Service, and one whose image is missing."""
     api = module_api
-    api.persistentvolumeclaims.create(claim("data", "32Mi"))
+    sized_claim(api, "data", "32Mi")
     expose(api, "web")
     api.pods.create(pod("broken", container(image="missing:1"), nodeSelector=ON_NODE))
     web = mounting("web", {"data": "data"}, SERVE, nodeSelector=ON_NODE, metadata={"labels": {"app": "web"}})

@@ -99,6 +99,7 @@ def new_tenant(admin):
     subjects = [{"kind": "ServiceAccount", "name": "default", "namespace": api.namespace}]
     role = {"kind": "ClusterRole", "name": "edit"}
     api.rolebindings.create({"metadata": {"name": "edit"}, "roleRef": role, "subjects": subjects})
+    storage.sized_class(api)
     asked = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
     tenant = api.as_user(token=api.serviceaccounts.create(asked, "default/token")["status"]["token"])
     eventually(lambda: tenant.pods.get(""))
@@ -132,7 +133,8 @@ def greedy_volumes(tenant):
 
 
 def whole_disk(tenant):
-    tenant.persistentvolumeclaims.create(storage.claim("disk", f"{shutil.disk_usage(lab.data(WORKER)).free}"))
+    size = str(shutil.disk_usage(lab.data(WORKER)).free)
+    tenant.persistentvolumeclaims.create(storage.claim("disk", size, storageClassName=tenant.namespace))
     tenant.pods.create(storage.mounting("reserving", {"disk": "disk"}, **ON_WORKER))
     storage.wait_event(tenant, "has no room for a volume")
 

@@ -21,6 +21,7 @@ def test_init_with_other_plugin_directories():
             "root-dir": root,
             "data-dir": node.agent.parent,
             "node-name": NAME,
+            "node-external-ip": "203.0.113.7",
             "apiserver-advertise-address": "192.168.1.10",
             "admin-kubeconfig": node.directory / "admin.conf",
         }
@@ -32,7 +33,8 @@ def test_init_with_other_plugin_directories():
         ipam = {"type": "host-local", "subnet": "172.16.200.0/24", "dataDir": str(node.directory / "ipam")}
         network = {"cniVersion": "0.4.0", "name": "other", "plugins": [{"type": "renamed", "ipam": ipam}]}
         (conf / "other.conflist").write_text(json.dumps(network))
-        api.nodes.wait_condition(NAME, "Ready")
+        addresses = api.nodes.wait_condition(NAME, "Ready")["status"]["addresses"]
+        assert {"type": "ExternalIP", "address": "203.0.113.7"} in addresses
         node.import_image()
         context = {"seccompProfile": {"type": "Localhost", "localhostProfile": "all.json"}}
         found = api.start(pod("p", nodeName=NAME, securityContext=context))

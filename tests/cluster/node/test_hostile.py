@@ -130,7 +130,7 @@ def test_disk_fillers_are_evicted(node, solo):
     solo.pods.create(pod("rootfs", container(fill, resources={"limits": {"ephemeral-storage": "5Mi"}})))
     evicted = wait_evicted(solo, "volume")
     assert 'EmptyDir volume "v" exceeds the limit' in evicted["status"]["message"]
-    assert not (node.agent / "pods" / evicted["metadata"]["uid"]).exists()
+    assert not (node.directory / "kubelet/pods" / evicted["metadata"]["uid"]).exists()
     assert "ephemeral local storage" in wait_evicted(solo, "rootfs")["status"]["message"]
 
 
@@ -160,7 +160,7 @@ def test_sockets_of_a_neighbour_are_out_of_reach(node, solo):
     solo.start(pod("thief", container(**tools), volumes=volumes))
     for address in ("ABSTRACT-CONNECT:db", "UNIX-CONNECT:/v/db"):
         eventually(lambda: ask("owner", address) == "secret\n")
-    [on_node] = (node.agent / "pods" / uid).rglob("db")
+    [on_node] = (node.directory / "kubelet/pods" / uid).rglob("db")
 
     assert "Connection refused" in ask("thief", "ABSTRACT-CONNECT:db")
     for path in ("/v/db", on_node):

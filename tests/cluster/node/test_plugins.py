@@ -12,6 +12,7 @@ from jeepney import DBusAddress, HeaderFields, message_bus, new_method_return, n
 from jeepney.io.blocking import open_dbus_connection
 
 from harness import condition, container, eventually, pod
+from harness.csi import Message
 from harness.pods import container_status
 from harness.private_node import NAME
 from harness.wait import TIMEOUT
@@ -74,6 +75,24 @@ class Plugin:
         self.server.stop(0).wait()
 
 
+def check_pod_resources(node, namespace):
+    """The pod `first` has the device b. All calls share a connection, as those of an exporter do."""
+    socket = f"{node.directory}/kubelet/pod-resources/kubelet.sock"
+    with grpc.insecure_channel(f"unix:{socket}", [("grpc.default_authority", socket)]) as channel:
+
+        def call(method, *fields):
+            return Message(
+                channel.unary_unary(f"/v1.PodResourcesLister/{method}")(message(*fields), TIMEOUT)
+            )[1]
+
+        first = message("first", namespace, message("main", message(RESOURCE, "b")))
+        with pytest.raises(grpc.RpcError, match="not found"):
+            call("Get", "missing", namespace)
+        assert all(first in call("List") for _ in range(300))
+        assert call("Get", "first", namespace) == [first]
+        assert call("GetAllocatableResources") == [message(RESOURCE, id) for id in "ab"]
+
+
 def test_device_plugin(node, solo):
     def device_of(name, **spec):
         solo.start(pod(name, container(resources=one), **spec))
@@ -87,6 +106,7 @@ def test_device_plugin(node, solo):
         assert wait_allocatable("2")["status"]["capacity"][RESOURCE] == "3"
         assert device_of("first", initContainers=[container("true", "init", resources=one)]) == "b"
         assert plugin.prestarted == [b"b", b"b"]
+        check_pod_resources(node, solo.namespace)
     wait_allocatable("0")
     node.restart()
     with Plugin(node):

@@ -2,8 +2,18 @@
 
 from pathlib import Path
 
+import pytest
+
 from harness import condition, crds, eventually, lab
-from harness.storage import claim, loop_device, mounting, persistent_volume, wait_event, with_device
+from harness.storage import (
+    claim,
+    loop_device,
+    mounting,
+    persistent_volume,
+    sized_claim,
+    wait_event,
+    with_device,
+)
 
 NODE = lab.WORKERS[1]
 AFFINITY = {
@@ -32,9 +42,9 @@ def volume_path(api, name):
     return Path(api.persistentvolumes.get(volume)["spec"]["local"]["path"])
 
 
-def test_a_full_volume_of_the_default_class_affects_nobody_else(api):
+def test_a_full_sized_volume_affects_nobody_else(api):
     for name in ("data", "other"):
-        api.persistentvolumeclaims.create(claim(name, "32Mi"))
+        sized_claim(api, name, "32Mi")
     api.start(mounting("filler", {"data": "data"}, securityContext={"runAsUser": 1000}))
     node = api.start(mounting("neighbour", {"data": "data", "other": "other"}))["spec"]["nodeName"]
     image = volume_path(api, "data")
@@ -58,7 +68,7 @@ def test_a_full_volume_of_the_default_class_affects_nobody_else(api):
 
 
 def test_a_claim_that_is_larger_than_the_disk_gets_nothing(api):
-    api.persistentvolumeclaims.create(claim("data", "7Ei"))
+    sized_claim(api, "data", "7Ei")
     api.pods.create(mounting("greedy", {"data": "data"}))
     wait_event(api, "the node's disk has no room")
     assert not volume_path(api, "data").exists()
@@ -83,7 +93,7 @@ def test_a_claim_for_a_snapshot_does_not_get_an_empty_volume(api):
 
 def test_expansion_recovers_from_a_request_that_does_not_fit(api):
     claims = api.persistentvolumeclaims
-    claims.create(claim("data", "16Mi"))
+    sized_claim(api, "data", "16Mi")
     api.run(mounting("writer", {"data": "data"}, f"echo kept >data/file; ! {write(30)}"))
     claims.patch("data", claim("data", "1Pi"))
     wait_event(api, "waiting for an external controller to expand this PVC")
@@ -101,19 +111,17 @@ def test_expansion_recovers_from_a_request_that_does_not_fit(api):
     assert status["capacity"] == {"storage": "64Mi"} and not status.get("conditions")
 
 
-def test_a_directory_volume_is_provisioned_expanded_protected_and_deleted(api, kubectl):
-    changes = {"metadata": {"name": api.namespace}, "parameters": {"enforceSize": "false"}}
-    api.storageclasses.create(api.storageclasses.get("local-path") | changes)
+def test_a_volume_of_the_default_class_is_provisioned_expanded_protected_and_deleted(api, kubectl):
     claims = api.persistentvolumeclaims
-    claims.create(claim("data", storageClassName=api.namespace))
+    claims.create(claim("data", "1Pi"))
     wait_event(api, "waiting for first consumer")
     api.run(mounting("writer", {"data": "data"}, "echo kept >data/file"))
     api.start(mounting("reader", {"data": "data"}))
     volume = claims.get("data")["spec"]["volumeName"]
     directory = volume_path(api, "data")
 
-    claims.patch("data", claim("data", "16Mi"))
-    eventually(lambda: kubectl("get pvc data --no-headers").split()[1:4] == ["Bound", volume, "16Mi"])
+    claims.patch("data", claim("data", "2Pi"))
+    eventually(lambda: kubectl("get pvc data --no-headers").split()[1:4] == ["Bound", volume, "2Pi"])
 
     kubectl("delete pvc data --wait=false")
     assert api.exec("reader", "cat data/file") == (directory / "file").read_text() == "kept\n"
@@ -123,12 +131,16 @@ def test_a_directory_volume_is_provisioned_expanded_protected_and_deleted(api, k
     assert not directory.exists()
 
 
-def test_a_volume_that_has_lost_its_data_is_not_replaced_by_an_empty_one(api, kubectl):
-    api.persistentvolumeclaims.create(claim("data", "16Mi"))
+@pytest.mark.parametrize("is_sized", [False, True])
+def test_a_volume_that_has_lost_its_data_is_not_replaced_by_an_empty_one(api, kubectl, is_sized):
+    if is_sized:
+        sized_claim(api, "data", "16Mi")
+    else:
+        api.persistentvolumeclaims.create(claim("data"))
     api.run(mounting("writer", {"data": "data"}, "echo kept >data/file"))
     api.pods.delete_collection()
     image = volume_path(api, "data")
-    image.unlink()
+    lab.run("rm", "-r", image)
     api.pods.create(mounting("reader", {"data": "data"}))
     wait_event(api, f"the data of volume {image.name} is missing")
     assert not image.exists()

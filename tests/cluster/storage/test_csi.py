@@ -6,7 +6,7 @@ import json
 import pytest
 
 from harness import condition, eventually, lab, serial
-from harness.csi import Driver, Message
+from harness.csi import Driver, Message, NodePlugin
 from harness.objects import rejected
 from harness.storage import claim, loop_device, mounting, persistent_volume, resync, wait_event, with_device
 
@@ -104,6 +104,29 @@ def test_online_expansion(api, driver):
     node.session.headers.update(as_node)
     with rejected(403, "is not allowed to update fields"):
         node.persistentvolumeclaims.patch("data/status", {"status": {"phase": "Lost"}})
+
+
+def test_the_drivers_figures_of_a_volume_are_served(api, driver):
+    provision(api)
+    api.start(mounting("user", {"data": "data"}, nodeName=W1))
+    series = f'kubelet_volume_stats_used_bytes{{namespace="{api.namespace}",persistentvolumeclaim="data"}} 30'
+    eventually(lambda: series in api.request("GET", api.nodes.path(f"{W1}/proxy/metrics")).text)
+
+    def in_summary():
+        pods = api.nodes.get(f"{W1}/proxy/stats/summary")["pods"]
+        ours = {"name": "data", "namespace": api.namespace}
+        return [
+            it["capacityBytes"] for pod in pods for it in pod.get("volume", []) if it.get("pvcRef") == ours
+        ]
+
+    assert eventually(in_summary) == [100]
+    assert driver.nodes[W1].calls["NodeGetVolumeStats"].text(2) in driver.nodes[W1].published
+
+
+def test_a_driver_returns_with_another_node_id(api, driver):
+    driver.nodes[W1].server.stop(None).wait()
+    driver.nodes[W1] = NodePlugin(driver, W1, "changed")
+    api.csinodes.wait(W1, lambda it: "changed" in [one["nodeID"] for one in it["spec"]["drivers"] or []])
 
 
 def test_raw_block_volume(api, driver, tmp_path):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from harness import container, eventually, lab, pod
 from harness.pods import container_status
-from harness.storage import claim, mounting, persistent_volume, resync
+from harness.storage import claim, mounting, persistent_volume, resync, sized_claim
 
 
 def cgroup(found, qos=""):
@@ -131,7 +131,7 @@ def test_sctp_service(api):
 
 def test_local_path_volume_grows_while_in_use(api):
     claims, write = api.persistentvolumeclaims, "dd if=/dev/zero of=data/file bs=1M count=30"
-    claims.create(claim("data", "16Mi"))
+    sized_claim(api, "data", "16Mi")
     api.start(mounting("user", {"data": "data"}))
     api.exec("user", f"! {write}")
     claims.patch("data", claim("data", "64Mi"))

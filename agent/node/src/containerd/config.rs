@@ -105,7 +105,6 @@ disabled_plugins = [
   stream_server_address = "127.0.0.1"
   stream_server_port = "0"
   restrict_oom_score_adj = {restrict}
-  netns_mounts_under_state_dir = true
   enable_cdi = true
   enable_unprivileged_ports = true
   enable_unprivileged_icmp = true

@@ -102,6 +102,10 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     for folder in [&paths.containerd, &paths.cni_conf, &paths.certs, &paths.pods, &paths.logs] {
         std::fs::create_dir_all(folder).map_err(Error::file(folder))?;
     }
+    // Add-ons mount this directory to reach the network namespaces of later pods.
+    if let Err(error) = crate::mounts::make_shared(Path::new("/var/run/netns")) {
+        tracing::warn!(%error, "cannot make /var/run/netns a shared mount");
+    }
     // The snapshotter is chosen by the file systems that the kernel lists, and this is often a module.
     let _ = crate::command::command("modprobe").args(["--quiet", "overlay"]).status().await;
     let version = Version::of("containerd").await?;

@@ -4,14 +4,15 @@
 //! through a bind mount would delete somebody else's files. Persistent volumes stay, and so do disks
 //! that an administrator has mounted on the agent's directories.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use futures::StreamExt as _;
-use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 use super::{Paths, running, stop};
 use crate::Error;
+use crate::mounts::{mounts_below, unmount_below};
+use crate::pod_dirs;
 use crate::runtime::{Runtime as _, cri::Cri};
 
 /// Sandboxes stopped at the same time.
@@ -38,6 +39,11 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         }
     }
     kill_leftovers(&paths);
+    for pod in std::fs::read_dir(&paths.pods).into_iter().flatten().flatten() {
+        let pod = pod.path();
+        pod_dirs::unmount(&pod)?;
+        pod_dirs::remove_linked(&pod).map_err(Error::file(&pod))?;
+    }
     for directory in OWN {
         unmount_inside(&paths.data.join(directory))?;
     }
@@ -157,62 +163,6 @@ fn kill_leftovers(paths: &Paths) {
     }
 }
 
-/// Detaches every mount below `folder`, the innermost first, and checks that none is left.
-pub(crate) fn unmount_below(folder: &Path) -> Result<(), Error> {
-    for _ in 0..3 {
-        let mounts = mounts_below(folder);
-        if mounts.is_empty() {
-            return Ok(());
-        }
-        for mount in mounts.iter().rev() {
-            let _ = rustix::mount::unmount(mount, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
-        }
-    }
-    match mounts_below(folder).pop() {
-        None => Ok(()),
-        Some(mount) => Err(Error::config(format!(
-            "{} is still mounted, so nothing below {} was deleted",
-            mount.display(),
-            folder.display()
-        ))),
-    }
-}
-
-/// The mount points below a folder (or at it), in the order they were mounted.
-pub(crate) fn mounts_below(folder: &Path) -> Vec<PathBuf> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .map(|point| PathBuf::from(unescape(point)))
-        .filter(|point| point.starts_with(folder))
-        .collect()
-}
-
-/// mountinfo writes blanks and backslashes as octal escapes.
-pub(crate) fn unescape(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let bytes = text.as_bytes();
-    let mut at = 0;
-    while at < bytes.len() {
-        let code = (bytes[at] == b'\\')
-            .then(|| text.get(at + 1..at + 4))
-            .flatten()
-            .and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match code {
-            Some(byte) => {
-                out.push(byte);
-                at += 4;
-            }
-            None => {
-                out.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
 async fn remove_device(device: &str) {
     if !Path::new("/sys/class/net").join(device).exists() {
         return;
@@ -314,11 +264,5 @@ mod tests {
             split_quoted("-A X -m comment --comment \"a b\" -j Y").join("|"),
             "-A|X|-m|comment|--comment|a b|-j|Y"
         );
-    }
-
-    #[test]
-    fn mount_points_are_unescaped() {
-        assert_eq!(unescape(r"/a\040b\134c"), r"/a b\c");
-        assert_eq!(unescape(r"/plain\9"), r"/plain\9");
     }
 }

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use prost::Message;
 
 use super::wire::{
-    Capabilities, EXPANDS, ExpandVolume, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo, Nothing,
-    PublishVolume, STAGES, Stage, Undo,
+    Capabilities, EXPANDS, ExpandVolume, HAS_STATS, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo,
+    Nothing, PublishVolume, STAGES, Stage, Stats, StatsRequest, Undo,
 };
 use crate::plugins::call;
 
@@ -55,6 +55,15 @@ impl Driver {
     /// Whether it implements `NodeExpandVolume`.
     pub(crate) fn expands(&self) -> bool {
         self.can.contains(&EXPANDS)
+    }
+
+    /// Whether it implements `NodeGetVolumeStats`.
+    pub(crate) fn has_stats(&self) -> bool {
+        self.can.contains(&HAS_STATS)
+    }
+
+    pub(crate) async fn stats(&self, request: StatsRequest) -> Result<Stats, String> {
+        call(&self.socket, "/csi.v1.Node/NodeGetVolumeStats", request).await
     }
 
     pub(crate) async fn expand(&self, request: ExpandVolume) -> Result<(), String> {

@@ -171,6 +171,8 @@ impl Drivers {
             let driver = plugins.remove(&path).and_then(|plugin| plugin.driver);
             if !self.dra.unregister(&path)
                 && let Some(name) = driver
+ // In a rolling update its successor may have registered by another socket.
+ && !plugins.values().any(|other| other.driver.as_ref() == Some(&name))
             {
                 tracing::info!(driver = name, "CSI driver deregistered");
                 is_changed |= self.known.write().remove(&name).is_some();
@@ -247,7 +249,13 @@ impl Drivers {
         let all: Api<CSINode> = Api::all(client.clone());
         match all.get_opt(&self.node).await? {
             Some(there) if there.spec == spec => Ok(()),
-            Some(there) => {
+            Some(mut there) => {
+                // An entry cannot be changed, so that of a driver that returns with other facts goes first.
+                let count = there.spec.drivers.len();
+                there.spec.drivers.retain(|entry| spec.drivers.contains(entry));
+                if there.spec.drivers.len() < count {
+                    there = all.replace(&self.node, &PostParams::default(), &there).await?;
+                }
                 let changed = CSINode { spec, ..there };
                 all.replace(&self.node, &PostParams::default(), &changed).await.map(drop)
             }

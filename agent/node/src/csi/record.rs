@@ -68,7 +68,7 @@ impl Record {
 
 /// The directory of a pod's CSI volumes below the kubelet's root directory.
 pub(crate) fn pod_directory(root: &Path, uid: &str) -> PathBuf {
-    root.join("pods").join(uid).join("volumes/kubernetes.io~csi")
+    root.join("pods").join(uid).join(crate::pod_dirs::CSI)
 }
 
 pub(crate) fn of_pod(root: &Path, uid: &str) -> Vec<Record> {

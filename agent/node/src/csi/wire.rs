@@ -55,6 +55,8 @@ pub(crate) struct Rpc {
 
 /// `STAGE_UNSTAGE_VOLUME`.
 pub(crate) const STAGES: i32 = 1;
+/// `GET_VOLUME_STATS`.
+pub(crate) const HAS_STATS: i32 = 2;
 /// `EXPAND_VOLUME`.
 pub(crate) const EXPANDS: i32 = 3;
 /// `SINGLE_NODE_MULTI_WRITER`.
@@ -155,3 +157,32 @@ pub(crate) struct CapacityRange {
     #[prost(int64, tag = "1")]
     pub(crate) required_bytes: i64,
 }
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StatsRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) volume_id: String,
+    #[prost(string, tag = "2")]
+    pub(crate) volume_path: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Stats {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) usage: Vec<VolumeUsage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct VolumeUsage {
+    #[prost(int64, tag = "1")]
+    pub(crate) available: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) total: i64,
+    #[prost(int64, tag = "3")]
+    pub(crate) used: i64,
+    #[prost(int32, tag = "4")]
+    pub(crate) unit: i32,
+}
+
+pub(crate) const UNIT_BYTES: i32 = 1;
+pub(crate) const UNIT_INODES: i32 = 2;

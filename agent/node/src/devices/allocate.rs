@@ -45,7 +45,12 @@ impl Devices {
             let resource = self.resources.lock().get(name).cloned();
             let (Some(resource), Some(count @ 1..)) = (resource, units(amount)) else { continue };
             let _guard = self.allocating.lock().await;
-            let options: Options = call(&resource, GET_OPTIONS, ()).await?;
+            // A container that has its devices restarts while their plugin is away.
+            let options: Options = match resource.options.clone() {
+                Some(known) => known,
+                None => call(&resource, GET_OPTIONS, ()).await?,
+            };
+            self.resources.lock().entry(name.clone()).or_default().options = Some(options.clone());
             let mut checkpoint = load(&directory);
             let is_own = |it: &&Assignment| it.container == container.name && it.resource == *name;
             let assignment = match checkpoint.assignments.iter().find(is_own).cloned() {
@@ -144,7 +149,7 @@ fn edit(spec: &mut ContainerSpec, edits: ContainerEdits) {
     spec.cdi_devices.extend(edits.cdi_devices.into_iter().map(|it| it.name));
 }
 
-fn load(directory: &Path) -> Checkpoint {
+pub(super) fn load(directory: &Path) -> Checkpoint {
     let bytes = std::fs::read(directory.join(CHECKPOINT)).unwrap_or_default();
     Checkpoint::decode(bytes.as_slice()).unwrap_or_default()
 }

@@ -1,10 +1,11 @@
 //! Device plugins (KEP-3573): their registration and the devices they advertise.
 // Differs from Kubernetes: devices are assigned when a container is created, so a pod whose devices
-// are missing waits instead of failing admission. There is no topology manager and no
-// pod-resources API.
+// are missing waits instead of failing admission. There is no topology manager, and the
+// pod-resources API reports neither NUMA nodes nor resource claims.
 
 mod allocate;
-mod registration;
+mod grpc;
+mod lister;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -16,17 +17,22 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
+use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
 
+pub(crate) use self::lister::Lister;
 use self::wire::{DeviceList, RegisterRequest};
 use crate::limits::{DEVICE_CALL_MAX, DEVICE_PLUGINS_MAX};
 
+/// How long the devices of a plugin that is gone count as capacity (the kubelet's).
+const ABSENCE_MAX: Duration = Duration::from_secs(300);
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// The extended resources that device plugins provide on this node.
@@ -46,6 +52,8 @@ struct Resource {
     health: BTreeMap<String, bool>,
     /// Stops the task that watches the plugin.
     watching: Shutdown,
+    /// What the plugin last said that it implements.
+    options: Option<wire::Options>,
 }
 
 impl Devices {
@@ -78,39 +86,55 @@ pub(crate) struct Registry {
 
 /// Accepts registrations until dropped; the tasks it starts end with `shutdown`.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
+    keep_listening("device plugins", || listen(&registry, &shutdown)).await;
+}
+
+async fn keep_listening<F: Future<Output = io::Result<()>>>(what: &str, listen: impl Fn() -> F) {
     let mut is_reported = false;
     loop {
-        if let Err(error) = listen(&registry, &shutdown).await
+        if let Err(error) = listen().await
             && !std::mem::replace(&mut is_reported, true)
         {
-            tracing::info!(%error, "device plugins cannot register yet");
+            tracing::info!(%error, "the socket for {what} is not served yet");
         }
         tokio::time::sleep(RETRY_EVERY).await;
     }
 }
 
-async fn listen(registry: &Arc<Registry>, shutdown: &Shutdown) -> io::Result<()> {
-    let path = registry.directory.join("kubelet.sock");
+/// Listens at `kubelet.sock` in a directory, unless another process does.
+async fn bind(directory: &Path) -> io::Result<UnixListener> {
+    let path = directory.join("kubelet.sock");
     if UnixStream::connect(&path).await.is_ok() {
         return Err(io::Error::other(format!("another process listens on {}", path.display())));
     }
-    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&registry.directory)?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
     // Plugins register again when they see that their socket is gone.
-    for entry in std::fs::read_dir(&registry.directory)?.flatten() {
+    for entry in std::fs::read_dir(directory)?.flatten() {
         if entry.file_type()?.is_socket() {
             std::fs::remove_file(entry.path())?;
         }
     }
-    let listener = UnixListener::bind(&path)?;
+    UnixListener::bind(&path)
+}
+
+async fn listen(registry: &Arc<Registry>, shutdown: &Shutdown) -> io::Result<()> {
+    let listener = bind(&registry.directory).await?;
+    let (registry, stop) = (registry.clone(), shutdown.clone());
+    // `Register` is the only method.
+    let methods: grpc::Methods = Arc::new(move |_, request| {
+        let request = RegisterRequest::decode(request).map_err(malformed)?;
+        register(&registry, request, &stop).map(|()| Vec::new()).map_err(tonic::Status::unknown)
+    });
     loop {
-        let (socket, _) = listener.accept().await?;
-        let (registry, stop) = (registry.clone(), shutdown.clone());
-        tasks::spawn_until("device-registration", shutdown.clone(), async move {
-            let serving =
-                registration::serve(socket, |request| register(&registry, request, &stop));
+        let serving = grpc::serve(listener.accept().await?.0, methods.clone());
+        tasks::spawn_isolated("device-registration", shutdown.clone(), async move {
             let _ = tokio::time::timeout(DEVICE_CALL_MAX, serving).await;
         });
     }
+}
+
+fn malformed(error: prost::DecodeError) -> tonic::Status {
+    tonic::Status::invalid_argument(error.to_string())
 }
 
 fn register(
@@ -139,6 +163,7 @@ fn register(
     }
     let resource = resources.entry(name.clone()).or_default();
     std::mem::replace(&mut resource.watching, shutdown.child()).trigger();
+    resource.options = None;
     resource.endpoint = registry.directory.join(request.endpoint);
     tracing::info!(resource = name, "a device plugin registered");
     let watching = watch(registry.clone(), name, resource.endpoint.clone());
@@ -150,8 +175,15 @@ fn register(
 
 /// Follows a plugin's device list. Its devices are unhealthy while it cannot be reached.
 async fn watch(registry: Arc<Registry>, name: String, endpoint: PathBuf) {
+    let mut seen = clock::now();
     loop {
-        let ended = list_and_watch(&registry, &name, &endpoint).await;
+        let mut has_answered = false;
+        let ended = list_and_watch(&registry, &name, &endpoint, &mut has_answered).await;
+        if has_answered {
+            seen = clock::now();
+        } else if seen.elapsed() > ABSENCE_MAX {
+            update(&registry, &name, BTreeMap::clear);
+        }
         tracing::debug!(resource = name, ?ended, "a device plugin disconnected");
         update(&registry, &name, |health| health.values_mut().for_each(|it| *it = false));
         tokio::time::sleep(RETRY_EVERY).await;
@@ -162,6 +194,7 @@ async fn list_and_watch(
     registry: &Registry,
     name: &str,
     endpoint: &Path,
+    has_answered: &mut bool,
 ) -> Result<(), tonic::Status> {
     let path = PathAndQuery::from_static("/v1beta1.DevicePlugin/ListAndWatch");
     let codec = ProstCodec::<(), DeviceList>::default();
@@ -169,6 +202,7 @@ async fn list_and_watch(
     let mut lists =
         client.server_streaming(tonic::Request::new(()), path, codec).await?.into_inner();
     while let Some(list) = lists.message().await? {
+        *has_answered = true;
         let listed = list.devices.into_iter().map(|it| (it.id, it.health == "Healthy"));
         update(registry, name, |health| *health = listed.collect());
     }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use kijabi_client::well_known::MIRROR;
 use parking_lot::Mutex;
 
 use self::addons::Addons;
@@ -61,6 +62,16 @@ impl Known {
     pub fn pods(&self) -> Vec<Arc<Pod>> {
         let all: Vec<Noted> = self.pods.lock().values().cloned().collect();
         all.iter().map(|(pod, status)| with_status(pod, status.as_deref())).collect()
+    }
+
+    /// The pods that show parts of this process, by the names that a kubelet gives their directories.
+    pub(crate) fn without_containers(&self) -> Vec<String> {
+        let hash = |pod: Arc<Pod>| pod.metadata.annotations.as_ref()?.get(MIRROR).cloned();
+        let hashes = self.mirrors.of_components().into_iter().filter_map(hash);
+        // Anybody who creates pods can write the annotation.
+        let hashes =
+            hashes.filter(|it| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        hashes.chain(self.addons.all().iter().filter_map(|pod| pod.metadata.uid.clone())).collect()
     }
 
     /// The newest pod of this name.

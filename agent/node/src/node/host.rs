@@ -29,6 +29,9 @@ pub struct Host {
     pub(crate) machine: Machine,
     pub(crate) features: Features,
     pub(crate) has_apparmor: bool,
+    /// Whether the runtime may label containers. The agent's own containerd does not.
+    pub(crate) has_selinux: bool,
+    pub(crate) add_ons: crate::AddOns,
     /// The agent's own folder.
     pub(crate) data_dir: PathBuf,
     /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.

@@ -66,16 +66,21 @@ impl Heartbeat {
         let nodes: Api<Node> = Api::all(self.client.clone());
         // Nothing is written unless it must be: a webhook that is down may need this node's pods.
         let Some(node) = nodes.get_opt(&self.facts.name).await? else {
-            return nodes.create(&PostParams::default(), &status::registration(&self.facts)).await;
+            let mut node = status::registration(&self.facts);
+            self.host.add_ons.cloud.register(&mut node, self.facts.address);
+            return nodes.create(&PostParams::default(), &node).await;
         };
         let labels = status::labels(&self.facts);
         let is_labelled = labels.iter().all(|(key, value)| node.labels().get(key) == Some(value));
         let mut patch = json!({"metadata": {"labels": labels}});
         let cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref());
-        match (cidr, &self.facts.pod_cidr) {
-            (None, Some(cidr)) => patch["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]}),
-            _ if is_labelled => return Ok(node),
-            _ => {}
+        let only_labels = patch.clone();
+        if let (None, Some(cidr)) = (cidr, &self.facts.pod_cidr) {
+            patch["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]});
+        }
+        self.host.add_ons.cloud.update(&node, self.facts.address, &mut patch);
+        if is_labelled && patch == only_labels {
+            return Ok(node);
         }
         nodes.patch(&self.facts.name, &PatchParams::default(), &Patch::Merge(patch)).await
     }
@@ -155,6 +160,7 @@ impl Heartbeat {
             let feature = kijabi_client::well_known::RESTARTS_ALL_CONTAINERS;
             status.declared_features.get_or_insert_default().push(feature.to_owned());
         }
+        self.host.add_ons.cloud.set_addresses(&current, &mut status);
         let removed = status::adopt_extended_resources(&current, &mut status);
         let clock = kijabi_common::clock::now();
         if let Some((old, sent)) = last

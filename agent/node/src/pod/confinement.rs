@@ -3,7 +3,6 @@
 // Differs from Kubernetes: the ID ranges of user namespaces are not read from /etc/subuid.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMountStatus};
 use kijabi_client::well_known::APPARMOR as APPARMOR_ANNOTATION;
@@ -11,9 +10,10 @@ use parking_lot::Mutex;
 
 use super::Local;
 use super::worker::Worker;
+use crate::events::EventType;
 use crate::pod_spec::all_containers;
-use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, Propagation, USER_NAMESPACE_IDS};
-use crate::volume::{Volumes, propagation};
+use crate::runtime::{ContainerSpec, HandlerFeatures, Profile, USER_NAMESPACE_IDS};
+use crate::volume::Volumes;
 
 /// The file in a pod's directory that records the first host ID of its user namespace.
 const RANGE_FILE: &str = "userns";
@@ -113,12 +113,17 @@ impl Worker {
         } else if host.settings.seccomp_default && !has_seccomp {
             spec.security.seccomp = Profile::RuntimeDefault;
         }
-        let root = &host.kubelet_dir;
-        let mut propagating =
-            spec.mounts.iter().filter(|it| it.propagation != Propagation::Private);
-        if propagating.any(|it| Path::new(&it.host).starts_with(root)) {
-            propagation::make_shared(root)
-                .map_err(|error| format!("cannot make {} shared: {error}", root.display()))?;
+        let is_simulated = self.shared.volumes.is_none();
+        if spec.security.selinux.is_some() && !host.has_selinux && !is_simulated {
+            let text =
+                "seLinuxOptions have no effect: the runtime of this node does not label containers";
+            self.shared.events.container(
+                pod,
+                &wanted.name,
+                EventType::Warning,
+                "SELinuxDisabled",
+                text,
+            );
         }
         for asked in wanted.volume_mounts.iter().flatten() {
             let Some(mode @ ("Enabled" | "IfPossible")) = asked.recursive_read_only.as_deref()

@@ -114,6 +114,12 @@ impl Dispatch {
     fn change(&mut self, change: PodChange) {
         self.shared.known.mirrors.observe(&change);
         self.shared.known.addons.observe(&change);
+        if let Some(volumes) = &self.shared.volumes {
+            // Velero's agent stops if a running pod has no directory.
+            for uid in self.shared.known.without_containers() {
+                let _ = volumes.make_pod_folder(&uid);
+            }
+        }
         match change {
             PodChange::Applied(pod) => self.apply(*pod),
             PodChange::Deleted(pod) => {
@@ -420,8 +426,10 @@ impl Dispatch {
     /// own: a CSI driver may take minutes to answer.
     fn remove_folders(&mut self, listed: &BTreeMap<String, PodRecord>) {
         let Some(volumes) = &self.shared.volumes else { return };
+        let components = self.shared.known.without_containers();
         for uid in volumes.uids() {
             if self.workers.contains_key(&uid)
+                || components.contains(&uid)
                 || listed.contains_key(&uid)
                 || self.undecodable.contains(&uid)
             {

@@ -16,6 +16,9 @@ use tokio::net::TcpStream;
 
 use crate::limits::{PROBE_BODY_BYTES, PROBE_REDIRECTS_MAX};
 
+/// Header fields of an answer.
+const HEADERS_MAX: usize = 1_000;
+
 /// What to ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
@@ -140,8 +143,15 @@ async fn speak<S>(request: &Request, stream: S) -> Result<Answer, String>
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(stream).await.map_err(|error| error.to_string())?;
+    // Go's client takes these.
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
+        .max_headers(HEADERS_MAX)
+        .handshake(stream)
+        .await
+        .map_err(|error| error.to_string())?;
     let mut builder = http::Request::get(&request.path);
     let has = |name: &str| request.headers.iter().any(|(it, _)| it.eq_ignore_ascii_case(name));
     for (name, default) in [

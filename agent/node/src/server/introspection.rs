@@ -6,7 +6,6 @@ use http::{HeaderValue, Response, StatusCode, header};
 use kijabi_client::Key;
 use kijabi_common::metrics::{self, Component};
 use kube::ResourceExt as _;
-use rustix::fs::StatVfs;
 use serde_json::json;
 
 use super::figures::{JSON, PROMETHEUS};
@@ -16,7 +15,7 @@ use crate::limits::{LEASE_SECONDS, LOG_BYTES_MAX, LOG_FILES_MAX};
 use crate::pod::Shared;
 use crate::quantity::binary;
 use crate::runtime::RunState;
-use crate::volume::Volumes;
+use crate::volume::{Space, Volumes};
 
 /// How the names of the metrics of roles, tasks and caches begin.
 const OF_PROCESS: [&str; 3] = ["kijabi_role_", "kijabi_task_", "kijabi_client_"];
@@ -123,19 +122,21 @@ async fn volume_stats(out: &mut String, volumes: &Volumes) {
         }
     }
     family(out, "volume_manager_total_volumes", "Volumes of pods by state", &counts);
-    let usage = volumes.claim_usage().await;
-    let mut gauge = |name: &str, help: &str, value: fn(&StatVfs) -> u64| {
+    let usage = volumes.claim_usage().await.into_iter();
+    let usage: std::collections::BTreeMap<_, _> =
+        usage.map(|(volume, space)| (volume.claim, space)).collect();
+    let mut gauge = |name: &str, help: &str, value: fn(&Space) -> u64| {
         let samples = usage.iter().map(|(Key { namespace, name }, disk)| {
             (format!("namespace={namespace:?},persistentvolumeclaim={name:?}"), value(disk))
         });
         family(out, &format!("kubelet_volume_stats_{name}"), help, &samples.collect::<Vec<_>>());
     };
-    gauge("capacity_bytes", "Size of the volume", |it| it.f_blocks * it.f_frsize);
-    gauge("available_bytes", "Free space", |it| it.f_bavail * it.f_frsize);
-    gauge("used_bytes", "Used space", |it| it.f_blocks.saturating_sub(it.f_bfree) * it.f_frsize);
-    gauge("inodes", "Inodes of the volume", |it| it.f_files);
-    gauge("inodes_free", "Free inodes", |it| it.f_ffree);
-    gauge("inodes_used", "Used inodes", |it| it.f_files.saturating_sub(it.f_ffree));
+    gauge("capacity_bytes", "Size of the volume", |it| it.bytes.total);
+    gauge("available_bytes", "Free space", |it| it.bytes.available);
+    gauge("used_bytes", "Used space", |it| it.bytes.used);
+    gauge("inodes", "Inodes of the volume", |it| it.inodes.total);
+    gauge("inodes_free", "Free inodes", |it| it.inodes.available);
+    gauge("inodes_used", "Used inodes", |it| it.inodes.used);
 }
 
 /// `/metrics/slis`. The node server has one health check, and this answer shows that it holds.

@@ -19,6 +19,14 @@ pub(super) struct Found {
     pub(super) claim: Option<Key>,
 }
 
+/// A claim's volume in one pod.
+pub(crate) struct InUse {
+    pub(crate) pod_uid: String,
+    pub(crate) name: String,
+    pub(crate) claim: Key,
+    pub(super) place: PathBuf,
+}
+
 #[derive(Debug)]
 struct Entry {
     found: Found,
@@ -83,10 +91,15 @@ impl Census {
         counts
     }
 
-    /// Where the file system of each claim is mounted.
-    pub(super) fn claims(&self) -> BTreeMap<Key, PathBuf> {
-        let pods = self.0.lock();
-        let entries = pods.values().flat_map(BTreeMap::values);
-        entries.filter_map(|it| it.found.claim.clone().zip(it.place.clone())).collect()
+    /// The mounted volumes of claims.
+    pub(super) fn claims(&self) -> Vec<InUse> {
+        let mut all = Vec::new();
+        for (uid, volumes) in &*self.0.lock() {
+            all.extend(volumes.iter().filter_map(|(name, entry)| {
+                let (claim, place) = entry.found.claim.clone().zip(entry.place.clone())?;
+                Some(InUse { pod_uid: uid.clone(), name: name.clone(), claim, place })
+            }));
+        }
+        all
     }
 }

@@ -16,20 +16,21 @@ use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
 
-use super::census::{Census, Found};
+use super::census::{Census, Found, InUse};
 use super::local_path::{LocalPath, enforced_bytes};
-use super::sized::{self, SizedVolume};
-use super::{blocking, csi, expand, host_path, is_mounted, ownership};
+use super::sized::SizedVolume;
+use super::{Space, blocking, csi, expand, host_path, is_mounted, ownership};
 use crate::api::{ApiError, ObjectSource};
 use crate::csi::Drivers;
 use crate::limits::{NFS_MOUNT_MAX, OBJECT_SYNC_MAX};
+use crate::pod_dirs::{DISK_IMAGES, LOCAL, NFS, PodDir};
 
 /// Wait before the API is asked again. A node may read a claim only once the API server knows that a pod
 /// there uses it, which can be a moment later.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Where NFS exports are mounted, relative to a pod's directory.
-const NFS_MOUNTS: &str = "volumes/kubernetes.io~nfs";
+/// Has a mark for each volume that was given to the pod's group, relative to a pod's directory.
+const OWNED: &str = "owned-volumes";
 
 /// What is ready for which pod, by its uid and the volume's name.
 #[derive(Clone)]
@@ -89,6 +90,16 @@ impl Claims {
             || volume.csi.is_some()
     }
 
+    /// The usage of a volume as its CSI driver reports it; `None` if it has no driver that does.
+    pub(super) async fn ask_driver(&self, volume: &InUse) -> Option<Result<Space, String>> {
+        let key = (volume.pod_uid.clone(), volume.name.clone());
+        let ready = self.ready.lock().get(&key).cloned();
+        let Some(Ready::Csi(published, _)) = ready else { return None };
+        let driver =
+            self.drivers.get(&published.record.driver_name).ok().filter(|it| it.has_stats())?;
+        Some(published.space(&driver).await)
+    }
+
     /// Ends the use of a pod's volumes.
     pub(super) async fn give_back(&self, uid: &str) -> Result<(), String> {
         csi::unmount(&self.drivers, uid).await?;
@@ -101,7 +112,7 @@ impl Claims {
         &self,
         pod: &Pod,
         volume: &Volume,
-        folder: &Path,
+        folder: &PodDir,
         source: &dyn ObjectSource,
     ) -> Result<PathBuf, String> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -139,13 +150,14 @@ impl Claims {
         &self,
         pod: &Pod,
         volume: &Volume,
-        folder: &Path,
+        folder: &PodDir,
         source: &dyn ObjectSource,
     ) -> Result<Ready, String> {
-        let behind = match volume {
-            Volume { nfs: Some(nfs), .. } => Behind::Nfs(nfs.clone(), Vec::new()),
+        let own = volume.name.clone();
+        let (name, behind) = match volume {
+            Volume { nfs: Some(nfs), .. } => (own, Behind::Nfs(nfs.clone(), Vec::new())),
             Volume { csi: Some(inline), .. } => {
-                Behind::Csi(Box::new(csi::Wanted::inline(pod, &volume.name, inline)))
+                (own, Behind::Csi(Box::new(csi::Wanted::inline(pod, &volume.name, inline))))
             }
             _ => self.find(pod, volume, source).await?,
         };
@@ -154,17 +166,23 @@ impl Claims {
         let place = match behind {
             Behind::HostPath(host) => blocking(move || host_path(&host)).await?,
             Behind::Device(path) => path,
-            Behind::Folder(path) => give_to_group(pod, volume, path, folder).await?,
+            Behind::Folder(path) => {
+                let path = give_to_group(pod, volume, path, folder).await?;
+                show(folder, path, Path::new(LOCAL).join(name)).await?
+            }
             Behind::Sized(path, claim) => {
-                let target = folder.join(sized::MOUNTS).join(&volume.name);
+                let usual = Path::new(LOCAL).join(name);
+                let target = folder.mount_point(&usual, &Path::new(DISK_IMAGES).join(&volume.name));
                 let sized = SizedVolume::new(claim, path, target);
                 sized.mount(self.drivers.client.get(), source).await?;
                 give_to_group(pod, volume, sized.place.clone(), folder).await?;
+                show(folder, sized.place.clone(), usual).await?;
                 return Ok(Ready::Sized(sized));
             }
             Behind::Nfs(nfs, options) => {
-                let target = folder.join(NFS_MOUNTS).join(&volume.name);
-                mount_nfs(&nfs, options, target).await?
+                let usual = Path::new(NFS).join(name);
+                let target = folder.mount_point(&usual, &Path::new(NFS).join(&volume.name));
+                show(folder, mount_nfs(&nfs, options, target).await?, usual).await?
             }
             Behind::Csi(wanted) => {
                 let group = group_of(pod).filter(|_| !is_read_only(volume));
@@ -175,12 +193,13 @@ impl Claims {
         Ok(Ready::Path(place))
     }
 
+    /// The name of the PersistentVolume, and what it is.
     async fn find(
         &self,
         pod: &Pod,
         volume: &Volume,
         source: &dyn ObjectSource,
-    ) -> Result<Behind, String> {
+    ) -> Result<(String, Behind), String> {
         let part = |part: &Option<String>| part.clone().unwrap_or_default();
         let (namespace, name) = (part(&pod.metadata.namespace), part(&pod.metadata.name));
         let claim = claim_name(&name, volume).unwrap_or_default();
@@ -200,12 +219,13 @@ impl Claims {
             return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
-        match self.local_path.make_own(&persistent, self.drivers.client.get()).await? {
+        let behind = match self.local_path.make_own(&persistent, self.drivers.client.get()).await? {
             Some(path) if enforced_bytes(&persistent).is_some() => {
-                Ok(Behind::Sized(path, Key::of(&found)))
+                Behind::Sized(path, Key::of(&found))
             }
-            _ => Self::behind(persistent, is_read_only(volume)),
-        }
+            _ => Self::behind(persistent, is_read_only(volume))?,
+        };
+        Ok((bound.to_owned(), behind))
     }
 
     fn behind(volume: PersistentVolume, read_only: bool) -> Result<Behind, String> {
@@ -238,15 +258,13 @@ impl Claims {
     }
 }
 
-/// Removes a pod's mount points of persistent data, and fails if one is in use. After that, deleting
-/// the pod's directory cannot reach such data, not even through a mount that was still under way.
-pub(super) fn remove_mount_points(folder: &Path) -> std::io::Result<()> {
-    for mounts in [NFS_MOUNTS, sized::MOUNTS].map(|it| folder.join(it)) {
-        if mounts.try_exists()? {
-            std::fs::read_dir(mounts)?.try_for_each(|entry| std::fs::remove_dir(entry?.path()))?;
-        }
-    }
-    Ok(())
+async fn show(folder: &PodDir, place: PathBuf, relative: PathBuf) -> Result<PathBuf, String> {
+    let folder = folder.clone();
+    blocking(move || {
+        folder.show(&place, &relative);
+        Ok(place)
+    })
+    .await
 }
 
 fn is_block(volume: &PersistentVolume) -> bool {
@@ -311,9 +329,11 @@ async fn give_to_group(
     pod: &Pod,
     volume: &Volume,
     path: PathBuf,
-    folder: &Path,
+    folder: &PodDir,
 ) -> Result<PathBuf, String> {
-    let mark = folder.join("volumes/kubernetes.io~local-volume").join(&volume.name);
+    let mark = folder.path.join(OWNED).join(&volume.name);
+    // Where earlier releases put it.
+    let former = folder.path.join(LOCAL).join(&volume.name);
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let only_top = context.and_then(|it| it.fs_group_change_policy.as_deref());
     let only_top = only_top == Some("OnRootMismatch");
@@ -321,6 +341,7 @@ async fn give_to_group(
     blocking(move || {
         if let Some(group) = group
             && !mark.exists()
+            && (!former.exists() || is_mounted(&former))
             && !(only_top && ownership::is_fine(&path, group))
         {
             ownership::give(&path, group)?;

@@ -2,7 +2,7 @@
 //!
 //! Owns: the requests to a driver and their order. Must not know: who attaches volumes to nodes.
 
-// Differs from Kubernetes: `NodeGetVolumeStats` is not called, and there are no SELinux mount options.
+// Differs from Kubernetes: there are no SELinux mount options.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -16,11 +16,12 @@ use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use serde_json::json;
 
 use super::ownership;
+use super::usage::{Amount, Space, WAIT_MAX};
 use crate::api::ObjectSource;
 use crate::csi::record::{self, Record};
 use crate::csi::wire::{
-    AccessMode, CapacityRange, ExpandVolume, MountVolume, Nothing, PublishVolume, Stage, Undo,
-    VolumeCapability,
+    AccessMode, CapacityRange, ExpandVolume, MountVolume, Nothing, PublishVolume, Stage,
+    StatsRequest, UNIT_BYTES, UNIT_INODES, Undo, VolumeCapability,
 };
 use crate::csi::{Driver, Drivers};
 use crate::digest::hex_sha256;
@@ -206,6 +207,24 @@ impl Published {
         let driver = drivers.get(&self.record.driver_name)?;
         let _turn = drivers.turn(&self.record.volume_handle).await;
         self.publish(&driver, pod, source).await
+    }
+
+    /// Calls `NodeGetVolumeStats`.
+    pub(super) async fn space(&self, driver: &Driver) -> Result<Space, String> {
+        let request = StatsRequest {
+            volume_id: self.record.volume_handle.clone(),
+            volume_path: self.record.target().display().to_string(),
+        };
+        let stats = tokio::time::timeout(WAIT_MAX, driver.stats(request))
+            .await
+            .map_err(|late| late.to_string())??;
+        let amount = |unit| {
+            let it = stats.usage.iter().find(|it| it.unit == unit).copied().unwrap_or_default();
+            let [total, available, used] =
+                [it.total, it.available, it.used].map(|it| it.max(0) as u64);
+            Amount { total, available, used }
+        };
+        Ok(Space { bytes: amount(UNIT_BYTES), inodes: amount(UNIT_INODES) })
     }
 
     /// Calls `NodeExpandVolume`.

@@ -160,7 +160,11 @@ fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     if needed <= spare_bytes(&rustix::fs::fstatvfs(file)?) {
         return Ok(());
     }
-    let message = format!("the node's disk has no room for a volume of {}Mi", bytes >> 20);
+    let message = format!(
+        "the node's disk has no room for a volume of {}Mi; a StorageClass with enforceSize: \"false\" \
+         reserves nothing",
+        bytes >> 20
+    );
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 

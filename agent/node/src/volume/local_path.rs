@@ -221,7 +221,9 @@ fn make(root: &Path, path: &Path, bytes: Option<u64>) -> std::io::Result<()> {
     }
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     std::fs::create_dir(path)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o777))?;
+    // Once it is noted as created, a volume that a power cut has taken counts as lost.
+    [path, root].into_iter().try_for_each(|it| std::fs::File::open(it)?.sync_all())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A pod's volumes and files on this node, below `<data>/pods/<uid>`.
+//! A pod's volumes and files on this node, in the pod's directory.
 //!
 //! Owns: everything in that folder, and its mounts. Must not know: containers' states. A newcomer's
 //! trap: setting up is done again and again (it also refreshes configMaps, secrets and tokens), so
@@ -18,7 +18,6 @@ pub(crate) mod nested;
 mod owners;
 mod ownership;
 pub mod payload;
-pub(crate) mod propagation;
 mod sized;
 pub mod sub_path;
 mod tokens;
@@ -32,26 +31,27 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kijabi_client::Key;
 use kijabi_common::tasks::Shutdown;
-use rustix::fs::StatVfs;
 use rustix::io::Errno;
 use rustix::mount::MountFlags;
 
+use self::census::InUse;
 use self::claim::Claims;
 use self::local_path::LocalPath;
 pub(crate) use self::mounted::Mounted;
 use self::owners::Owners;
 use self::payload::Ingredients;
 use self::tokens::Tokens;
+pub(crate) use self::usage::Space;
 use self::usage::Usage;
 use crate::api::ObjectSource;
 pub(crate) use crate::blocking::blocking;
 use crate::containerd::Paths;
-use crate::containerd::teardown::{mounts_below, unmount_below};
 use crate::csi::Drivers;
 use crate::downward::Around;
 use crate::dra::ResourceClaims;
+pub(crate) use crate::mounts::is_mounted;
+use crate::pod_dirs::{self, PodDir};
 use crate::quantity::units;
 
 /// Where volumes are, and what is remembered for their refresh. Clones share it.
@@ -111,12 +111,14 @@ impl Volumes {
         ResourceClaims { pods: &self.pods, registry: &self.claims.drivers }
     }
 
-    /// The usage of the mounted claims. One whose server does not answer is left out, and is not asked
-    /// again until it has.
-    pub(crate) async fn claim_usage(&self) -> BTreeMap<Key, Arc<StatVfs>> {
-        let measure = |(claim, place): (Key, PathBuf)| {
-            let usage = self.usage.of(place);
-            async move { Some((claim, usage.await?)) }
+    /// The usage of the mounted volumes of claims. One whose server does not answer is left out.
+    pub(crate) async fn claim_usage(&self) -> Vec<(InUse, Space)> {
+        let measure = |volume: InUse| async move {
+            let space = match self.claims.ask_driver(&volume).await {
+                Some(answer) => answer.ok()?,
+                None => Space::from(&*self.usage.of(volume.place.clone()).await?),
+            };
+            Some((volume, space))
         };
         let all = self.claims.census.claims().into_iter().map(measure);
         futures::future::join_all(all).await.into_iter().flatten().collect()
@@ -139,7 +141,7 @@ impl Volumes {
 
     /// The folder of a pod.
     pub fn pod_folder(&self, uid: &str) -> PathBuf {
-        self.pods.join(uid)
+        pod_dirs::resolve(&self.pods.join(uid))
     }
 
     /// The folder of a pod's logs.
@@ -153,12 +155,9 @@ impl Volumes {
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// The folder of a pod, made if it is missing. Nobody but root gets past it: other users of
-    /// the node could read the files of volumes otherwise.
-    fn make_pod_folder(&self, uid: &str) -> std::io::Result<PathBuf> {
-        let folder = self.pod_folder(uid);
-        std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&folder)?;
-        Ok(folder)
+    /// The directory of a pod, made if it is missing.
+    pub(crate) fn make_pod_folder(&self, uid: &str) -> std::io::Result<PodDir> {
+        PodDir::make(&self.pods, self.claims.drivers.root(), uid)
     }
 
     /// Makes all volumes of a pod, or brings them up to date. One that fails does not keep the
@@ -213,16 +212,18 @@ impl Volumes {
             return self.claims.place(from.pod, volume, &folder, from.source).await;
         }
         let place = |kind: &str| {
-            folder.join("volumes").join(format!("kubernetes.io~{kind}")).join(&volume.name)
+            folder.path.join("volumes").join(format!("kubernetes.io~{kind}")).join(&volume.name)
         };
         if volume.image.is_some() {
             // Pulled and mounted when the first container that uses it starts.
-            return Ok(image::directory(&folder).join(&volume.name));
+            return Ok(image::directory(&folder.path).join(&volume.name));
         }
         let medium = volume.empty_dir.as_ref().and_then(|it| it.medium.as_deref());
         if let Some(medium) = medium.filter(|it| it.starts_with("HugePages")) {
             let place = place("empty-dir");
-            return huge_pages::mount(from.pod, medium, &place).map(|()| place);
+            huge_pages::mount(from.pod, medium, &place)?;
+            folder.show_own(&place);
+            return Ok(place);
         }
         if let Some(empty) = &volume.empty_dir {
             let (mut empty, place) = (empty.clone(), place("empty-dir"));
@@ -234,7 +235,10 @@ impl Volumes {
             ];
             let size = limits.into_iter().flatten().filter(|it| *it > 0).min();
             empty.size_limit = size.map(|it| Quantity(it.to_string()));
-            return blocking(move || empty_dir(&empty, place, group)).await;
+            return blocking(move || {
+                empty_dir(&empty, place, group).inspect(|it| folder.show_own(it))
+            })
+            .await;
         }
         let (kind, in_memory) = match volume {
             Volume { config_map: Some(_), .. } => ("configmap", false),
@@ -253,6 +257,7 @@ impl Volumes {
                 mount_tmpfs(&place, "mode=1777")?;
             }
             atomic::write(&place, &files, group).map_err(|error| error.to_string())?;
+            folder.show_own(&place);
             Ok(place)
         })
         .await
@@ -266,7 +271,7 @@ impl Volumes {
         content: &str,
         mode: u32,
     ) -> std::io::Result<PathBuf> {
-        let path = self.make_pod_folder(uid)?.join(name);
+        let path = self.make_pod_folder(uid)?.path.join(name);
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
         }
@@ -287,20 +292,16 @@ impl Volumes {
     async fn remove_all(&self, uid: &str) -> Result<(), String> {
         self.resource_claims().unprepare(uid).await?;
         self.tokens.forget(uid);
-        let folder = self.pod_folder(uid);
-        image::release(&folder).await;
-        if !folder.exists() {
+        image::release(&self.pod_folder(uid)).await;
+        let entry = self.pods.join(uid);
+        if entry.symlink_metadata().is_err() {
             return self.claims.give_back(uid).await;
         }
-        // subPath mounts go before their CSI volumes. The directory goes last: it is how a restarted
-        // agent finds a pod that it has not finished with.
-        let mounts = folder.clone();
-        blocking(move || unmount_below(&mounts).map_err(|error| error.to_string())).await?;
+        // subPath mounts go before their CSI volumes.
+        let mounted = entry.clone();
+        blocking(move || pod_dirs::unmount(&mounted).map_err(|error| error.to_string())).await?;
         self.claims.give_back(uid).await?;
-        let remove = move || {
-            claim::remove_mount_points(&folder).and_then(|()| std::fs::remove_dir_all(&folder))
-        };
-        blocking(move || remove().map_err(|error| error.to_string())).await
+        blocking(move || pod_dirs::remove(&entry).map_err(|error| error.to_string())).await
     }
 
     /// Deletes a pod's logs.
@@ -401,10 +402,6 @@ fn host_path(host: &HostPathVolumeSource) -> Result<PathBuf, String> {
         return Err(format!("hostPath type check failed: {} is not {what}", host.path));
     }
     Ok(path)
-}
-
-pub(crate) fn is_mounted(place: &Path) -> bool {
-    mounts_below(place).iter().any(|point| point == place)
 }
 
 /// Mounts a tmpfs that is never swapped out, where the kernel can do that.

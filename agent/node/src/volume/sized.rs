@@ -10,9 +10,6 @@ use crate::api::ObjectSource;
 use crate::capabilities::has_sys_resource;
 use crate::limits::OBJECT_SYNC_MAX;
 
-/// Where disk images are mounted, relative to a pod's directory.
-pub(super) const MOUNTS: &str = "volumes/kijabi~local-path";
-
 #[derive(Clone)]
 pub(super) struct SizedVolume {
     pub(super) claim: Key,

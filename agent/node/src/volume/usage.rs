@@ -11,7 +11,34 @@ use parking_lot::Mutex;
 use rustix::fs::StatVfs;
 
 /// How long a measurement is waited for, from its start.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The bytes and inodes of a volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) bytes: Amount,
+    pub(crate) inodes: Amount,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Amount {
+    pub(crate) total: u64,
+    pub(crate) available: u64,
+    pub(crate) used: u64,
+}
+
+impl From<&StatVfs> for Space {
+    fn from(it: &StatVfs) -> Self {
+        let blocks = [it.f_blocks, it.f_bavail, it.f_blocks.saturating_sub(it.f_bfree)];
+        let [total, available, used] = blocks.map(|count| count.saturating_mul(it.f_frsize));
+        let inodes = Amount {
+            total: it.f_files,
+            available: it.f_ffree,
+            used: it.f_files.saturating_sub(it.f_ffree),
+        };
+        Self { bytes: Amount { total, available, used }, inodes }
+    }
+}
 
 type Measurement = Shared<BoxFuture<'static, Option<Arc<StatVfs>>>>;
 

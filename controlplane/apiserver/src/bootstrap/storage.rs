@@ -26,6 +26,7 @@ pub(super) async fn ensure(client: &Loopback) -> Result<(), Refused> {
             "annotations": {"storageclass.kubernetes.io/is-default-class": is_default.to_string()},
         },
         "provisioner": "kijabi/local-path",
+        "parameters": {"enforceSize": "false"},
         "allowVolumeExpansion": true,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",
