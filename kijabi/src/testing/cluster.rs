@@ -2,8 +2,11 @@
 //! the parent process or a command lives.
 
 use std::cell::Cell;
+use std::fs::Permissions;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +24,7 @@ use crate::cli::testing::{Controllers, TestCluster};
 use crate::process::{component, logging};
 
 const PARENT_POLL: Duration = Duration::from_millis(100);
+const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Small, because on tmpfs each cluster holds a whole file in memory.
 const WAL_FILE_BYTES: u64 = 1 << 20;
 /// How long a command has between SIGTERM and SIGKILL.
@@ -33,7 +37,10 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
     logging::start(if log == "info" { "error" } else { log })?;
     args.save.as_deref().map(saved::check_target).transpose()?;
     let base = if args.in_memory { PathBuf::from("/dev/shm") } else { std::env::temp_dir() };
-    let directory = tempfile::Builder::new().prefix("kijabi-").tempdir_in(&base);
+    let directory = tempfile::Builder::new()
+        .prefix("kijabi-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(&base);
     let directory =
         directory.with_context(|| format!("cannot create a directory in {}", base.display()))?;
     let status = Cell::new(0);
@@ -60,7 +67,11 @@ pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
 }
 
 async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> anyhow::Result<i32> {
-    let socket_file = data.join("store.sock");
+    let directory = std::fs::File::open(data)?;
+    let mut socket_file = data.join("store.sock");
+    if socket_file.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+        socket_file = format!("/proc/self/fd/{}/store.sock", directory.as_raw_fd()).into();
+    }
     let socket = format!("unix://{}", socket_file.display());
     let pki = data.join("pki");
     let store = kijabi_server::Config {
@@ -152,6 +163,13 @@ async fn hand_over(
     kubeconfig: &str,
     shutdown: &Shutdown,
 ) -> anyhow::Result<i32> {
+    if args.controllers == Controllers::All && args.nodes > 0 {
+        let client = component::client(kubeconfig).await?;
+        // A saved cluster may have a webhook that refuses this.
+        if let Err(error) = super::provision::enable(client, args.nodes).await {
+            tracing::warn!("claims and load balancers may stay pending: {error:#}");
+        }
+    }
     let Some((program, arguments)) = args.command.split_first() else {
         let line: Value = serde_saphyr::from_str(kubeconfig)?;
         writeln!(std::io::stdout(), "{line}").context("cannot print the kubeconfig")?;

@@ -3,6 +3,7 @@
 
 pub(crate) mod assets;
 pub(crate) mod cluster;
+mod provision;
 mod saved;
 
 use std::time::Duration;

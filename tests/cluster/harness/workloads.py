@@ -22,8 +22,12 @@ def workload(name, pod=None, **spec):
 
 
 def job(name, main=None, pod=None, **spec):
+    """Without `main` its pods keep running, on simulated nodes, too."""
     pod = {"containers": [main or container()], "restartPolicy": "Never", **(pod or {})}
-    return {"metadata": {"name": name}, "spec": {"template": template(name, **pod), **spec}}
+    spec = {"template": template(name, **pod), **spec}
+    if not main:
+        spec["template"]["metadata"]["annotations"] = {"hollow.kijabi.io/outcome": "run"}
+    return {"metadata": {"name": name}, "spec": spec}
 
 
 def name_of(item):

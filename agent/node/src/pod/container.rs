@@ -50,6 +50,9 @@ impl Worker {
         let memory_total = host.machine.memory_bytes as i64;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
         let mut spec = spec::container(pod, wanted, prepared)?;
+        if self.shared.volumes.is_none() {
+            spec.command = super::simulated::command(pod, wanted).map_err(failed)?;
+        }
         spec.cdi_devices = self.cdi_devices(pod, wanted)?;
         spec.huge_pages =
             resources::huge_pages(host, |name| effective(pod, wanted, name).1.unwrap_or(0));

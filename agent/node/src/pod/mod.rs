@@ -26,6 +26,7 @@ mod reject;
 mod report;
 mod resize;
 mod resources;
+mod simulated;
 mod spec;
 pub mod status;
 mod status_writer;

@@ -25,6 +25,9 @@ const FIRST_ADDRESS: u32 = u32::from_be_bytes([198, 18, 0, 0]);
 /// Addresses in 198.18.0.0/15.
 const ADDRESSES: u32 = 1 << 17;
 
+/// The user of every image: one that `runAsNonRoot` accepts.
+const IMAGE_USER: i64 = 65_532;
+
 /// Hands out pod addresses to all simulated nodes of a process.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses(Arc<AtomicU32>);
@@ -92,7 +95,7 @@ fn end(container: &mut Container) {
 }
 
 /// How a container with this command ends as soon as it is started, if it does.
-fn ending(command: &[String]) -> Option<(i32, &'static str)> {
+pub(crate) fn ending(command: &[String]) -> Option<(i32, &'static str)> {
     let [command] = command else { return None };
     match command.as_str() {
         "true" => Some((0, "Completed")),
@@ -247,7 +250,12 @@ impl Runtime for Memory {
     }
 
     async fn image(&self, name: &str) -> Result<Option<Image>> {
-        Ok(Some(Image { id: name.to_owned(), tags: vec![name.to_owned()], ..Image::default() }))
+        Ok(Some(Image {
+            id: name.to_owned(),
+            tags: vec![name.to_owned()],
+            uid: Some(IMAGE_USER),
+            ..Image::default()
+        }))
     }
 
     async fn images(&self) -> Result<Vec<Image>> {

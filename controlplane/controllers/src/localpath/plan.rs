@@ -56,6 +56,10 @@ pub(crate) fn volume(
         Some("false") => None,
         Some(other) => return Err(format!("invalid value {other:?} for parameter enforceSize")),
     };
+    // A simulated node has no data to remove.
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let is_simulated = info.is_some_and(|it| it.container_runtime_version.starts_with("hollow://"));
+    let finalizers = Vec::from_iter((!is_simulated).then_some(FINALIZER));
     let volume = volume_name(claim);
     let volume = json!({
         "metadata": {
@@ -63,7 +67,7 @@ pub(crate) fn volume(
             "labels": {NODE_LABEL: name},
             // The node creates the data only while it is pending, so that a loss is noticed.
             "annotations": {PROVISIONED_BY: PROVISIONER, "kijabi/data": "pending"},
-            "finalizers": [FINALIZER],
+            "finalizers": finalizers,
         },
         "spec": {
             "accessModes": modes,
