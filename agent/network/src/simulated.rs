@@ -5,7 +5,7 @@ use futures::StreamExt as _;
 use kijabi_client::watch::{Collection, texts};
 use kube::runtime::watcher::{Config, Event};
 
-use crate::dns::SETTINGS;
+use crate::dns::{CUSTOM, SETTINGS};
 use crate::policies::PODS_WITH_ADDRESS;
 
 /// Watches what the service proxy, DNS, routes and network policies of one node watch, for ever.
@@ -21,6 +21,7 @@ pub async fn watch(client: kube::Client) {
         follow("/apis/discovery.k8s.io/v1/endpointslices", None),
         follow("/api/v1/nodes", None),
         follow("/api/v1/namespaces/kube-system/configmaps", Some(SETTINGS)),
+        follow("/api/v1/namespaces/kube-system/configmaps", Some(CUSTOM)),
     ]);
     let from_the_first_policy_on = async {
         while let Some(Event::Init | Event::InitDone) = policies.next().await {}

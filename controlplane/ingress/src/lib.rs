@@ -165,7 +165,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
                     status::write(&options.client, ingress, &wanted).await;
                 }
             }
-            reporter.report(&compiled, problems);
+            reporter.report(&compiled, &watched.for_absent_traefik(), problems);
             let is_missing = obstacle.is_some() && !is_taken;
             tokio::select! {
                 () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
@@ -255,6 +255,14 @@ impl Watched {
         all.retain(|ingress| class_of(ingress).is_some_and(|class| ours.contains(class)));
         // The oldest has a host, its certificate, too.
         all.sort_by_key(|it| it.metadata.creation_timestamp.as_ref().map(|at| at.0));
+        all
+    }
+
+    /// The Ingresses of k3s' class, unless there is such a class.
+    fn for_absent_traefik(&self) -> Vec<Arc<Ingress>> {
+        let is_absent = self.classes.get(&Key::new("", "traefik")).is_none();
+        let mut all = self.ingresses.all();
+        all.retain(|ingress| is_absent && class_of(ingress) == Some("traefik"));
         all
     }
 

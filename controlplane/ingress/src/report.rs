@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::networking::v1::Ingress;
 use kijabi_client::Key;
 use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
@@ -16,6 +17,8 @@ use crate::site::Compiled;
 
 /// How often a lasting problem is reported again. Events expire after an hour.
 pub(crate) const REPEAT: Duration = Duration::from_secs(20 * 60);
+const NO_TRAEFIK: &str = "there is no IngressClass traefik: install Traefik, set ingressClassName \
+    to kijabi, or create that class with the controller kijabi/ingress";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
@@ -46,9 +49,20 @@ impl Reporter {
         Self { events, reported: BTreeMap::new() }
     }
 
-    /// Takes all current problems: each Ingress's own and `others`.
-    pub(crate) fn report(&mut self, all: &[Arc<Compiled>], others: Vec<Problem>) {
-        let ingresses: BTreeMap<_, _> = all.iter().map(|it| (&it.site.key, &it.ingress)).collect();
+    /// Takes all current problems: each Ingress's own and `others`. `strays` wait for Traefik.
+    pub(crate) fn report(
+        &mut self,
+        all: &[Arc<Compiled>],
+        strays: &[Arc<Ingress>],
+        mut others: Vec<Problem>,
+    ) {
+        let ingresses = all.iter().map(|it| &it.ingress).chain(strays);
+        let ingresses: BTreeMap<_, _> = ingresses.map(|it| (Key::of(&**it), it)).collect();
+        others.extend(
+            strays
+                .iter()
+                .map(|it| Problem::new(&Key::of(&**it), "UnknownClass", NO_TRAEFIK.to_owned())),
+        );
         let (before, now) = (std::mem::take(&mut self.reported), clock::now());
         for problem in all.iter().flat_map(|it| it.problems.iter().cloned()).chain(others) {
             let Some(&ingress) = ingresses.get(&problem.ingress) else { continue };

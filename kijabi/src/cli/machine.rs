@@ -70,6 +70,8 @@ pub(crate) struct Machine {
     /// Ports at which a machine with the control plane serves Ingresses, once there are any, or `none`.
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
+    #[command(flatten)]
+    pub(crate) disabled: crate::machine::disabled::Disabled,
     /// CRI socket of a container runtime to use instead of an own containerd.
     #[arg(long, alias = "cri-socket")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,

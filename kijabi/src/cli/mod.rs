@@ -232,6 +232,8 @@ pub(crate) struct Up {
     /// Ports at which Ingresses are served, once there are any, or `none`.
     #[arg(long, default_value_t)]
     pub(crate) ingress_ports: IngressPorts,
+    #[command(flatten)]
+    pub(crate) disabled: crate::machine::disabled::Disabled,
     /// CRI socket of a container runtime to use instead of the agent's containerd.
     #[arg(long)]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,

@@ -17,6 +17,8 @@ pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
 pub(crate) const AGENT_FOLDER: &str = "agent";
 /// The history's directory in the data directory.
 pub(crate) const HISTORY_FOLDER: &str = "history";
+/// The directory of manifests, which is the administrator's.
+pub(crate) const MANIFESTS_FOLDER: &str = "manifests";
 /// The store's folder in the cluster's folder.
 pub(crate) const STORE_FOLDER: &str = "store";
 /// The folder of certificates and keys in the cluster's folder.

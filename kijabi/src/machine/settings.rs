@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Taint;
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
+use super::disabled::Disabled;
 use super::ingress::IngressPorts;
 use super::location::{Location, Variables};
 
@@ -56,6 +57,9 @@ pub(crate) struct Settings {
     /// Backend, MTU and the other choices for the network.
     #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
     pub(crate) network: kijabi_network::Options,
+    /// Built-in parts and manifests that are turned off.
+    #[serde(default, skip_serializing_if = "Disabled::is_empty")]
+    pub(crate) disable: Disabled,
     /// The node's place in a cloud.
     #[serde(default, skip_serializing_if = "kijabi_agent::Cloud::is_default")]
     pub(crate) cloud: kijabi_agent::Cloud,
@@ -167,6 +171,7 @@ impl Settings {
             cni: None,
             network: kijabi_network::Options::default(),
             cloud: kijabi_agent::Cloud::default(),
+            disable: Disabled::default(),
             root_dir: None,
             api_servers: Vec::new(),
             restored_from: None,

@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use super::failover::Paces;
 use super::{serving, up};
+use crate::machine::disabled::{Disabled, HELM};
 use crate::machine::ingress::IngressPorts;
 use crate::process::component;
 
@@ -90,6 +91,26 @@ impl Roles {
         let summaries = config.summaries.clone();
         api.ask_in_process(move |node| summaries.of(node));
         self.start("hollow-nodes", config, kijabi_agent::hollow::run);
+    }
+
+    /// Runs the installers of manifests and HelmCharts, as the administrator `client`.
+    pub(crate) fn start_installers(
+        &mut self,
+        client: kube::Client,
+        identity: String,
+        data: &Path,
+        disabled: &Disabled,
+        api_port: u16,
+    ) {
+        let options = kijabi_addons::Options {
+            client,
+            identity,
+            manifests: data.join(crate::machine::layout::MANIFESTS_FOLDER),
+            disabled: disabled.manifests(),
+            installs_charts: !disabled.has(HELM),
+            api_port,
+        };
+        self.start("add-ons", options, kijabi_addons::run);
     }
 
     /// The result of the first role that ends.

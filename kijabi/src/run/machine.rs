@@ -257,6 +257,8 @@ async fn start_control_plane_clients(
         };
         roles.start("failure-detector", options, failover::run);
     }
+    let port = settings.plane()?.bind_port;
+    roles.start_installers(admin.clone(), holder.clone(), data, &settings.disable, port);
     let backups = Backups::new(data, settings, admin.clone(), holder)
         .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
     roles.start("backup", backups, Backups::run);

@@ -154,6 +154,11 @@ async fn start_clients(
     };
     control_plane.start(roles).await?;
     let admin = component::client(&pki.admin_kubeconfig()?).await?;
+    // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
+    if args.hollow == 0 || data.join(crate::machine::layout::MANIFESTS_FOLDER).exists() {
+        let port = api.local_addr().port();
+        roles.start_installers(admin.clone(), node_name.to_owned(), data, &args.disabled, port);
+    }
     if args.hollow > 0 {
         roles.start_hollow_nodes(admin, args.hollow, api);
     } else {

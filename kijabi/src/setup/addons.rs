@@ -1,10 +1,34 @@
 //! The DaemonSet `kube-proxy` and the Deployment `coredns`, with kubeadm's names and labels. Agents
 //! report their own service proxy and DNS server as those pods (`kijabi_agent::components`).
 
+use std::path::Path;
+
 use anyhow::Context as _;
+use kijabi_addons::takeover;
 use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
 use kube::Client;
 use serde_json::{Value, json};
+
+use crate::machine::settings::Settings;
+use crate::machine::{disabled, layout};
+use crate::process::say;
+
+/// Goes on with the manifests and HelmCharts of the k3s server with this directory.
+pub(crate) async fn take_over(
+    client: &Client,
+    server: &Path,
+    data: &Path,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    if !settings.disable.has(disabled::HELM) {
+        let charts = takeover::adopt_charts(client, server).await.map_err(anyhow::Error::msg);
+        say(format_args!("[takeover] adopted {} HelmCharts", charts.context("k3s' HelmCharts")?));
+    }
+    let target = data.join(layout::MANIFESTS_FOLDER);
+    let count = takeover::copy_manifests(server, &target).map_err(anyhow::Error::msg)?;
+    say(format_args!("[takeover] copied {count} manifests to {}", target.display()));
+    Ok(())
+}
 
 /// Creates both, unless there are objects of their names.
 pub(crate) async fn create(client: &Client) -> anyhow::Result<()> {

@@ -45,8 +45,9 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let settings = prepare(&args, &data).await?;
     say(format_args!("[init] starting the control plane on {}", settings.node_ip));
     let client = start_and_wait(&data, &settings, machine).await?;
-    if args.from_k3s.is_some() {
+    if let Some(server) = &args.from_k3s {
         takeover::release_nodes(&client).await?;
+        addons::take_over(&client, server, &data, &settings).await?;
     }
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
@@ -262,6 +263,7 @@ pub(crate) fn machine_settings(
     settings.local_api_port = machine.local_api_port;
     settings.cni = machine.plugins.cni();
     settings.cloud = machine.plugins.cloud();
+    settings.disable = machine.disabled.clone();
     settings.network = machine.network.options();
     settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);

@@ -95,6 +95,13 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
     check_system(&mut add);
     if let Some(settings) = plan.network {
         super::preflight_network::check(settings, plan.data, &mut add);
+        for name in settings.disable.manifests() {
+            add(
+                false,
+                "Disable",
+                format!("{name} is no built-in part, so it is taken for a manifest"),
+            );
+        }
     }
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
         let text = "swap is on, which can slow pods down; swapoff -a";

@@ -10,7 +10,7 @@ import re
 import pytest
 from websocket import WebSocketException
 
-from harness import eventually
+from harness import crds, eventually
 from harness.objects import named, replicated
 from harness.pages import example, inline
 from life import checks, long
@@ -38,6 +38,15 @@ kubectl config set-context default --cluster default --user default
 kubectl config use-context default
 setsid --fork flock /run/etcd.lock sh -c 'echo $$ >/run/etcd.pid; exec etcd --data-dir {K3S}/db/etcd' &>/dev/null
 """
+ADD_ONS = f"""
+mkdir -p {K3S}/manifests {K3S}/static/charts; cd {K3S}; printf tgz >static/charts/shop.tgz
+echo '{{apiVersion: v1, kind: Secret, metadata: {{name: mine}}}}' | tee manifests/mine.yaml manifests/coredns.yaml
+"""
+STATIC = "https://%{KUBERNETES_API}%/static/charts/shop.tgz"
+OF_K3S = {
+    "annotations": {"helmcharts.cattle.io/managed-by": "helm-controller"},
+    "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"],
+}
 
 
 def init_line(source, from_snapshot):
@@ -133,6 +142,25 @@ def test_from_directories_like_those_of_k3s(cluster, from_snapshot):
     kept["metadata"] |= {"namespace": "default", "uid": "1"}
     write(server, "kept", json.dumps(kept))
     eventually(lambda: paste(server, "etcdctl put /registry/configmaps/default/kept <kept"))
+    chart = named("shop", apiVersion="helm.cattle.io/v1", kind="HelmChart", spec={"chart": STATIC})
+    chart["metadata"] |= {"namespace": "default", "uid": "2", "generation": 1, **OF_K3S}
+    definition = crds.definition(None, "HelmChart", "helm.cattle.io")
+    definition |= {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
+    definition["metadata"]["uid"] = "3"
+    definition["spec"]["versions"][0]["subresources"] = {"status": {}}
+    conditions = [{"type": it, "status": "True"} for it in ("NamesAccepted", "Established")]
+    definition["status"] = {
+        "acceptedNames": definition["spec"]["names"],
+        "conditions": conditions,
+        "storedVersions": ["v1"],
+    }
+    for key, value in {
+        "apiextensions.k8s.io/customresourcedefinitions/helmcharts.helm.cattle.io": definition,
+        "helm.cattle.io/helmcharts/default/shop": chart,
+    }.items():
+        write(server, "value", json.dumps(value))
+        paste(server, f"etcdctl put /registry/{key} <value")
+    paste(server, ADD_ONS)
 
     paste(server, inline(PAGE, "etcd-snapshot save"))
     paste(server, inline(PAGE, "--now k3s &&"))
@@ -141,3 +169,8 @@ def test_from_directories_like_those_of_k3s(cluster, from_snapshot):
     kubectl = "kubectl --kubeconfig /etc/rancher/k3s/k3s.yaml"
     assert paste(server, f"{kubectl} get configmap kept -o jsonpath={{.data.from}}") == "k3s"
     assert "10.42.1.0/24" in paste(server, f"{kubectl} get node {agent.name} -o yaml")
+    eventually(lambda: paste(server, f"{kubectl} get secret/mine job/helm-install-shop"))
+    assert [it.name for it in server.file("manifests").iterdir()] == ["mine.yaml"]
+    adopted = json.loads(paste(server, f"{kubectl} get helmchart shop -o json"))
+    assert adopted["metadata"]["finalizers"] == ["kijabi.io/uninstall"]
+    assert adopted["spec"]["chartContent"] == "dGd6"

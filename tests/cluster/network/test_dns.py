@@ -13,6 +13,7 @@ import pytest
 
 from harness import Kubectl, conformance, container, eventually, images, lab, pod, serial
 from harness.network import endpoint_slice, expose, image, namespace_thread, start
+from harness.workloads import wait_event
 
 CLUSTER_DNS = "10.96.0.10"
 
@@ -132,6 +133,26 @@ def test_stub_domain(api):
             expect(api, "+notcp database", "db.corp.example.", "192.0.2.7")
         finally:
             settings.delete("kube-dns")
+            server.shutdown()
+
+
+def test_nodes_and_the_custom_settings_of_k3s(api):
+    for node, address in lab.ADDRESSES.items():
+        expect(api, node, address)
+    system = api.within("kube-system")
+    with socketserver.UDPServer((lab.ADDRESSES[lab.MASTER], 0), Corporate) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        data = {
+            "lan.server": "lan.example:53 {\n hosts {\n 192.0.2.5 nas.lan.example\n fallthrough\n }\n}",
+            "office.override": "forward office.example %s:%d\r\nrewrite name a b" % server.server_address,
+        }
+        system.configmaps.create({"metadata": {"name": "coredns-custom"}, "data": data})
+        try:
+            expect(api, "nas.lan.example.", "192.0.2.5")
+            expect(api, "+notcp www.office.example.", "192.0.2.7")
+            assert "rewrite name a b" in wait_event(system, "coredns-custom", "Unsupported")["message"]
+        finally:
+            system.configmaps.delete("coredns-custom")
             server.shutdown()
 
 

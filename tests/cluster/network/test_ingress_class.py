@@ -63,6 +63,11 @@ def test_only_ingresses_of_its_own_classes_are_served():
         api.ingresses.patch("defaulted", {"spec": {"ingressClassName": "other"}})
         eventually(lambda: status_of("defaulted") == UNKNOWN)
 
+        create_ingress(api, "k3s", ingressClassName="traefik")
+        eventually(lambda: "kijabi/ingress" in warnings(api, "k3s", "UnknownClass"))
+        api.ingressclasses.create(named("traefik", spec={"controller": "kijabi/ingress"}))
+        eventually(lambda: status_of("k3s") == SERVED)
+
 
 def test_the_controller_can_be_turned_off():
     with hollow_cluster(1, "--ingress-ports=none") as api:

@@ -10,7 +10,7 @@ use super::message::parse_name;
 
 /// Servers by domain; those of `upstreamNameservers` have the root domain.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Forwarders(BTreeMap<Name, Vec<SocketAddr>>);
+pub(super) struct Forwarders(pub(super) BTreeMap<Name, Vec<SocketAddr>>);
 
 impl Forwarders {
     /// Reads the keys `stubDomains` (a JSON object of lists) and `upstreamNameservers` (a JSON list).
@@ -19,9 +19,7 @@ impl Forwarders {
         let mut domains: BTreeMap<String, Vec<String>> = field(data, "stubDomains")?;
         domains.entry(".".to_owned()).or_insert(field(data, "upstreamNameservers")?);
         let server = |text: &String| {
-            let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, 53));
-            let address = text.parse::<SocketAddr>().or_else(bare).ok().filter(|it| it.ip() != own);
-            address.ok_or_else(|| format!("invalid nameserver: {text:?}"))
+            server(text, own).ok_or_else(|| format!("invalid nameserver: {text:?}"))
         };
         let mut all = BTreeMap::new();
         for (domain, servers) in domains.iter().filter(|(_, servers)| !servers.is_empty()) {
@@ -37,6 +35,11 @@ impl Forwarders {
         let matching = self.0.iter().filter(|(domain, _)| domain.zone_of(name));
         matching.max_by_key(|(domain, _)| domain.num_labels()).map(|(_, servers)| servers.clone())
     }
+}
+
+pub(super) fn server(text: &str, own: IpAddr) -> Option<SocketAddr> {
+    let bare = |_| text.parse().map(|ip| SocketAddr::new(ip, 53));
+    text.parse::<SocketAddr>().or_else(bare).ok().filter(|it| it.ip() != own)
 }
 
 fn field<T: DeserializeOwned + Default>(

@@ -11,6 +11,7 @@
 //! zone.rs        PURE: what the cluster's names mean
 //! upstream.rs    who is asked for all others
 //! forwarders.rs  PURE: stub domains
+//! custom.rs      PURE: hosts and stub domains in k3s' format
 //! quota.rs       limits per client
 //! cache.rs       what they said
 //! ```
@@ -18,6 +19,7 @@
 // Differs from Kubernetes: the `coredns` pods only show this server, and there is no Corefile.
 
 mod cache;
+mod custom;
 mod forwarders;
 mod message;
 mod quota;
@@ -25,12 +27,12 @@ mod upstream;
 mod zone;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::RecordType;
+use hickory_proto::rr::{RData, RecordType};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::rng;
 use kijabi_common::tasks::{self, Shutdown};
@@ -49,6 +51,7 @@ use crate::services::Directory;
 
 /// Selects the ConfigMap with the settings, in `kube-system`.
 pub(crate) const SETTINGS: &str = "metadata.name=kube-dns";
+pub(crate) const CUSTOM: &str = "metadata.name=coredns-custom";
 /// The container of the pods in `kube-system` that show this server.
 pub const POD_CONTAINER: &str = "coredns";
 /// Their image, which is never pulled.
@@ -134,6 +137,7 @@ impl Sockets {
         shutdown: &Shutdown,
     ) {
         let upstream = Upstream::new(service);
+        upstream.clone().watch_custom(client.clone(), shutdown.clone());
         upstream.clone().watch_settings(client, shutdown.clone());
         self.serve_with(upstream, domain, directory, shutdown);
     }
@@ -268,7 +272,7 @@ impl Server {
     /// The answer of others, or one that leads there. None for a client that had better ask again.
     async fn later(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         if !self.zone.has(&request.query.name) {
-            return Some(self.upstream.ask(request, is_tcp).await.unwrap_or_else(failure));
+            return Some(self.outside(request, is_tcp).await.unwrap_or_else(failure));
         }
         if !self.zone.is_ready() {
             // What is not known yet must not be taken for what does not exist.
@@ -284,7 +288,7 @@ impl Server {
                 continue;
             }
             let asked = Request::new(target, request.query.query_type);
-            let answer = self.upstream.ask(&asked, is_tcp).await;
+            let answer = self.outside(&asked, is_tcp).await;
             let Some(answer) = answer.filter(|it| !is_failure(it)) else {
                 return Some(failure());
             };
@@ -294,6 +298,24 @@ impl Server {
         let mut answer = self.answer(found);
         answer.metadata.truncation = is_truncated;
         Some(answer)
+    }
+
+    /// The answer for a name outside the cluster's domain: a custom host, a node, or what others say.
+    async fn outside(&self, request: &Request, is_tcp: bool) -> Option<Message> {
+        let (name, asked) = (&request.query.name, request.query.query_type);
+        let custom = self.upstream.custom.lock().hosts.get(name).cloned();
+        let known = custom.or_else(|| Some(vec![self.zone.node(name)?.into()]));
+        let Some(addresses) = known.filter(|_| asked.is_ip_addr()) else {
+            return self.upstream.ask(request, is_tcp).await;
+        };
+        let records = addresses.into_iter().map(|address| match address {
+            IpAddr::V4(it) => zone::record(name, RData::A(it.into())),
+            IpAddr::V6(it) => zone::record(name, RData::AAAA(it.into())),
+        });
+        let mut message = response(ResponseCode::NoError);
+        message.metadata.authoritative = true;
+        message.answers = records.filter(|it| it.record_type() == asked).collect();
+        Some(message)
     }
 
     fn answer(&self, found: Found) -> Message {

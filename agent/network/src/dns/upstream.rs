@@ -12,6 +12,7 @@ use hickory_proto::op::{Message, MessageType};
 use hickory_proto::rr::{Name, RecordType};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_common::{clock, rng};
 use kube::runtime::watcher;
@@ -21,6 +22,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use super::cache::Answers;
+use super::custom::Custom;
 use super::forwarders::Forwarders;
 use super::message::{Request, is_failure};
 
@@ -47,6 +49,7 @@ struct Health {
 pub(super) struct Upstream {
     answers: Mutex<Answers>,
     forwarders: Mutex<Forwarders>,
+    pub(super) custom: Mutex<Custom>,
     servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     health: Arc<Mutex<Health>>,
     started: Instant,
@@ -61,6 +64,7 @@ impl Upstream {
         Arc::new(Self {
             answers: Mutex::default(),
             forwarders: Mutex::default(),
+            custom: Mutex::default(),
             servers: Mutex::default(),
             health: Arc::default(),
             started: clock::now(),
@@ -77,6 +81,40 @@ impl Upstream {
         let api = kube::Api::namespaced(client, "kube-system");
         let config = watcher::Config::default().fields(super::SETTINGS);
         spawn_watch("dns-settings", api, config, cache, shutdown);
+    }
+
+    /// Watches the ConfigMap `kube-system/coredns-custom` until `shutdown`.
+    pub(super) fn watch_custom(self: Arc<Self>, client: kube::Client, shutdown: Shutdown) {
+        let events = Recorder::spawn(
+            client.clone(),
+            "kijabi-dns",
+            String::new(),
+            EventApi::Core,
+            shutdown.clone(),
+        );
+        let cache = Cache::<ConfigMap>::new(&[]);
+        cache.subscribe(move |change| {
+ let data = change.new.as_ref().and_then(|it| it.data.as_ref());
+ let custom = data.map(|it| Custom::parse(it, self.own.into())).unwrap_or_default();
+ if !custom.ignored.is_empty() {
+                let message = format!(
+                    "the built-in DNS server knows only `hosts` with inline entries and `forward` to \
+                     addresses; run CoreDNS for the rest. Without effect: {}",
+                    custom.ignored.join("; ")
+                );
+  events.note(&**change.latest(), EventType::Warning, "Unsupported", "", message);
+ }
+ *self.custom.lock() = custom;
+ *self.answers.lock() = Answers::default();
+});
+        let config = watcher::Config::default().fields(super::CUSTOM);
+        spawn_watch(
+            "dns-custom",
+            kube::Api::namespaced(client, "kube-system"),
+            config,
+            cache,
+            shutdown,
+        );
     }
 
     /// Applies the ConfigMap's data. If it is invalid, the previous settings stay in force.
@@ -98,7 +136,8 @@ impl Upstream {
         if let Some(answer) = self.answers.lock().get(&key, seconds()) {
             return Some(answer);
         }
-        let configured = self.forwarders.lock().servers(&request.query.name);
+        let configured = self.custom.lock().forwarders.servers(&request.query.name);
+        let configured = configured.or_else(|| self.forwarders.lock().servers(&request.query.name));
         let servers = configured.unwrap_or_else(|| self.servers());
         let (down, up): (Vec<_>, Vec<_>) =
             servers.into_iter().partition(|server| self.health.lock().down.contains(server));

@@ -111,6 +111,11 @@ impl Zone {
         })
     }
 
+    /// The address of the Node of this name.
+    pub(super) fn node(&self, name: &Name) -> Option<Ipv4Addr> {
+        self.directory.nodes.get(&Key::new("", words(name).join(".")))?.internal_address()
+    }
+
     /// Says who has the zone, and how long "there is no such name" holds.
     pub(super) fn authority(&self) -> Record {
         let below = |label: &str| child(&self.domain, label).unwrap_or_else(|| self.domain.clone());
@@ -296,7 +301,7 @@ fn addresses(name: &Name, asked: RecordType, all: impl IntoIterator<Item = Ipv4A
     Found::with(all.into_iter().map(|address| record(name, RData::A(address.into()))).collect())
 }
 
-fn record(name: &Name, data: RData) -> Record {
+pub(super) fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL, data)
 }
 

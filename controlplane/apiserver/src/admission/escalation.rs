@@ -36,6 +36,29 @@ impl Escalation {
         self.judge(attributes, object).await
     }
 
+    /// A HelmChart is installed with a role, so its author must be able to grant that role.
+    // Differs from Kubernetes: three kinds of k3s are checked, too.
+    async fn check_installer(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
+        let (role, namespace) = match attributes.namespace {
+            "kube-system" => ("cluster-admin", ""),
+            own => ("edit", own),
+        };
+        let scope = Attributes {
+            namespace,
+            ..Attributes::new(attributes.user, attributes.operation, attributes.kind)
+        };
+        let binding = serde_json::json!({"roleRef": {"kind": "ClusterRole", "name": role}});
+        match self.check(&scope, &binding).await {
+            Err(refused) if refused.code() == 403 => {
+                let user = &attributes.user.name;
+                Err(attributes.forbidden(&format!(
+                    "it acts with the ClusterRole {role}, which user {user:?} does not hold"
+                )))
+            }
+            checked => checked,
+        }
+    }
+
     async fn judge(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
         let role = &object["roleRef"];
         if !role.is_object() {
@@ -127,11 +150,18 @@ impl Plugin for Escalation {
         attributes: &'a Attributes<'a>,
         object: &'a mut Value,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        let is_free = attributes.kind.group != GROUP
+        let is_installer = matches!(
+            (attributes.kind.group, attributes.kind.plural),
+            ("helm.cattle.io", "helmcharts" | "helmchartconfigs") | ("k3s.cattle.io", "addons")
+        ) && attributes.subresource.is_empty();
+        let is_free = (attributes.kind.group != GROUP && !is_installer)
             || attributes.user.is_in(MASTERS)
             || attributes.old.is_some_and(|old| is_upkeep(old, object));
         if is_free {
             return Box::pin(std::future::ready(Ok(())));
+        }
+        if is_installer {
+            return Box::pin(self.check_installer(attributes));
         }
         Box::pin(self.check(attributes, object))
     }

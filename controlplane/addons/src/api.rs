@@ -1,0 +1,134 @@
+//! Requests for objects of any kind, by their paths. Errors are texts for events.
+
+use http::Method;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kijabi_client::errors::{code_of, message_of};
+use kijabi_client::events::{EventType, Recorder};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+/// Characters of an event's message.
+const MESSAGE_MAX: usize = 1_000;
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+const JSON: &str = "application/json";
+pub(crate) const MERGE: &str = "application/merge-patch+json";
+
+pub(crate) struct Api {
+    pub(crate) client: kube::Client,
+    pub(crate) events: Recorder,
+}
+
+/// A string's text; empty for anything else.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// An array's items; none for anything else.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The path of a group version's discovery document.
+pub(crate) fn root(api_version: &str) -> String {
+    let escaped = |part| utf8_percent_encode(part, ESCAPED);
+    match api_version.split_once('/') {
+        Some((group, version)) => format!("/apis/{}/{}", escaped(group), escaped(version)),
+        None => format!("/api/{}", escaped(api_version)),
+    }
+}
+
+/// The path of an object; the namespace is empty for a cluster-scoped one.
+pub(crate) fn path(api_version: &str, plural: &str, namespace: &str, name: &str) -> String {
+    let scope = match namespace {
+        "" => String::new(),
+        _ => format!("/namespaces/{}", utf8_percent_encode(namespace, ESCAPED)),
+    };
+    format!("{}{scope}/{plural}/{}", root(api_version), utf8_percent_encode(name, ESCAPED))
+}
+
+/// The same for an object whose kind has a regular plural.
+pub(crate) fn path_of(object: &Value) -> String {
+    let (plural, metadata) = (text(&object["kind"]).to_lowercase() + "s", &object["metadata"]);
+    path(
+        text(&object["apiVersion"]),
+        &plural,
+        text(&metadata["namespace"]),
+        text(&metadata["name"]),
+    )
+}
+
+pub(crate) async fn send(
+    client: &kube::Client,
+    method: Method,
+    path: &str,
+    body: Option<(&str, &Value)>,
+) -> kube::Result<Value> {
+    let (media, bytes) = body.map_or((JSON, String::new()), |(media, it)| (media, it.to_string()));
+    let request = http::Request::builder().method(method).uri(path).header("content-type", media);
+    client.request(request.body(bytes.into_bytes()).map_err(kube::Error::HttpError)?).await
+}
+
+/// `None` for an answer with one of these codes.
+fn unless(codes: &[u16], answer: kube::Result<Value>) -> Result<Option<Value>, String> {
+    match answer {
+        Err(error) if codes.contains(&code_of(&error)) => Ok(None),
+        answer => answer.map(Some).map_err(|error| message_of(&error)),
+    }
+}
+
+impl Api {
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, String> {
+        unless(&[404], send(&self.client, Method::GET, path, None).await)
+    }
+
+    /// Creates an object unless there is one of its name.
+    pub(crate) async fn create(&self, object: &Value) -> Result<(), String> {
+        let path = path_of(object);
+        let collection = path.rsplit_once('/').unwrap_or_default().0;
+        unless(&[409], send(&self.client, Method::POST, collection, Some((JSON, object))).await)
+            .map(drop)
+    }
+
+    /// Server-side apply, which wins conflicts.
+    pub(crate) async fn apply(
+        &self,
+        path: &str,
+        manager: &str,
+        object: &Value,
+    ) -> Result<Value, String> {
+        let path = format!("{path}?force=true&fieldManager={manager}");
+        let body = Some(("application/apply-patch+yaml", object));
+        send(&self.client, Method::PATCH, &path, body).await.map_err(|error| message_of(&error))
+    }
+
+    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<Value, String> {
+        send(&self.client, Method::PATCH, path, Some((MERGE, patch)))
+            .await
+            .map_err(|error| message_of(&error))
+    }
+
+    /// Deletes the object with this UID, if it is still there.
+    pub(crate) async fn delete(
+        &self,
+        path: &str,
+        uid: &str,
+        propagation: &str,
+    ) -> Result<(), String> {
+        let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": propagation});
+        unless(&[404, 409], send(&self.client, Method::DELETE, path, Some((JSON, &options))).await)
+            .map(drop)
+    }
+
+    pub(crate) fn note(&self, object: &Value, kind: EventType, reason: &str, message: &str) {
+        let (field, metadata) = (|it: &Value| Some(text(it).to_owned()), &object["metadata"]);
+        let about = ObjectReference {
+            api_version: field(&object["apiVersion"]),
+            kind: field(&object["kind"]),
+            namespace: field(&metadata["namespace"]),
+            name: field(&metadata["name"]),
+            uid: field(&metadata["uid"]),
+            ..ObjectReference::default()
+        };
+        self.events.record(about, kind, reason, message.chars().take(MESSAGE_MAX).collect());
+    }
+}

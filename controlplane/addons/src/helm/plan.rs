@@ -1,0 +1,329 @@
+//! The Job of a HelmChart and the objects that it needs. Pure.
+//!
+//! Arguments, variables and mounts are the interface of k3s' image klipper-helm, which runs helm.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kijabi_client::well_known::CONTROL_PLANE;
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::api::{items, text};
+
+const IMAGE: &str = "rancher/klipper-helm:v0.13.3-build20260727";
+const RBAC: &str = "rbac.authorization.k8s.io";
+/// Names the HelmChart on what is made for it.
+const CHART_LABEL: &str = "helmcharts.helm.cattle.io/chart";
+/// On a Job: a digest of all that it depends on.
+pub(super) const HASH: &str = "kijabi.io/inputs";
+/// In the URLs of charts that k3s' own server has.
+pub(crate) const OWN_SERVER: &str = "%{KUBERNETES_API}%/static/";
+
+pub(super) struct Chart<'a> {
+    pub(super) object: &'a Value,
+    /// The spec of its HelmChartConfig, or null.
+    pub(super) config: &'a Value,
+}
+
+/// What a Job takes from the machine.
+pub(super) struct Around {
+    pub(super) api_port: u16,
+    pub(super) proxy_variables: Vec<(&'static str, String)>,
+}
+
+impl Chart<'_> {
+    pub(super) fn name(&self) -> &str {
+        text(&self.object["metadata"]["name"])
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        text(&self.object["metadata"]["namespace"])
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        !self.object["metadata"]["deletionTimestamp"].is_null()
+    }
+
+    /// Elsewhere, all who run pods in the chart's namespace could become administrators by its account.
+    pub(super) fn is_privileged(&self) -> bool {
+        self.namespace() == "kube-system"
+    }
+
+    fn spec(&self) -> &Value {
+        &self.object["spec"]
+    }
+
+    /// Why it cannot be installed, if it cannot.
+    pub(super) fn objection(&self) -> Option<&'static str> {
+        let (chart, has_content) =
+            (text(&self.spec()["chart"]), !text(&self.spec()["chartContent"]).is_empty());
+        if !matches!(text(&self.spec()["helmVersion"]), "" | "v3") {
+            Some("helmVersion can only be v3")
+        } else if chart.is_empty() && !has_content {
+            Some("it has neither chart nor chartContent")
+        } else if chart.contains(OWN_SERVER) && !has_content {
+            Some("the API server has no /static: put the archive into chartContent, as base64")
+        } else {
+            None
+        }
+    }
+
+    /// Whether an object was made for this chart, here or by k3s.
+    pub(super) fn owns(&self, object: &Value) -> bool {
+        let metadata = &object["metadata"];
+        let owner = |part: &str| {
+            text(&metadata["annotations"][format!("objectset.rio.cattle.io/owner-{part}")])
+        };
+        metadata["labels"][CHART_LABEL] == self.name()
+            || (owner("gvk").ends_with("Kind=HelmChart") && owner("name") == self.name())
+    }
+
+    /// They have no owner references: the Job that uninstalls needs them during a foreground deletion.
+    fn made(&self, api_version: &str, kind: &str, prefix: &str) -> Value {
+        let name = format!("{prefix}-{}", self.name());
+        let metadata = json!({"namespace": self.namespace(), "name": name, "labels": {CHART_LABEL: self.name()}});
+        json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
+    }
+
+    pub(super) fn account(&self) -> Value {
+        self.made("v1", "ServiceAccount", "helm")
+    }
+
+    pub(super) fn binding(&self, is_cluster_wide: bool) -> Value {
+        let (kind, role) = if is_cluster_wide {
+            ("ClusterRoleBinding", "cluster-admin")
+        } else {
+            ("RoleBinding", "edit")
+        };
+        let mut binding =
+            self.made(&format!("{RBAC}/v1"), kind, &format!("helm-{}", self.namespace()));
+        if is_cluster_wide {
+            binding["metadata"]["namespace"] = "".into();
+        }
+        let account = format!("helm-{}", self.name());
+        binding["roleRef"] = json!({"apiGroup": RBAC, "kind": "ClusterRole", "name": role});
+        binding["subjects"] =
+            json!([{"kind": "ServiceAccount", "namespace": self.namespace(), "name": account}]);
+        binding
+    }
+
+    /// The Secret with the values, and the ConfigMap with `chartContent`.
+    pub(super) fn inputs(&self) -> [Value; 2] {
+        let mut values = self.made("v1", "Secret", "chart-values");
+        values["type"] = "helmcharts.helm.cattle.io/values".into();
+        values["data"] =
+            self.files().into_iter().map(|(name, it)| (name, STANDARD.encode(it))).collect();
+        let mut content = self.made("v1", "ConfigMap", "chart-content");
+        if !text(&self.spec()["chartContent"]).is_empty() {
+            content["data"] =
+                json!({format!("{}.tgz.base64", self.name()): self.spec()["chartContent"]});
+        }
+        [values, content]
+    }
+
+    /// helm gets the files of values in the order of their names, and the last one wins.
+    fn files(&self) -> Vec<(String, String)> {
+        let mut all = Vec::new();
+        for (layer, spec) in [self.spec(), self.config].into_iter().enumerate() {
+            let tree =
+                spec["values"].as_object().map_or("{}".to_owned(), |it| json!(it).to_string());
+            all.push((
+                format!("values-{layer}-0000.yaml"),
+                text(&spec["valuesContent"]).to_owned(),
+            ));
+            all.push((format!("values-{layer}-0001.yaml"), tree));
+        }
+        all.push(("ca-file.pem".to_owned(), text(&self.spec()["repoCA"]).to_owned()));
+        all.retain(|(_, content)| !content.is_empty());
+        all
+    }
+
+    /// The Secrets of values whose changes cause an upgrade.
+    pub(super) fn followed_secrets(&self) -> Vec<&str> {
+        let all = [self.spec(), self.config].into_iter().flat_map(|it| items(&it["valuesSecrets"]));
+        all.filter(|it| it["ignoreUpdates"] != true).filter_map(|it| it["name"].as_str()).collect()
+    }
+
+    /// A Job without its spec; `action` is `install` or `delete`.
+    pub(super) fn job_named(&self, action: &str) -> Value {
+        self.made("batch/v1", "Job", &format!("helm-{action}"))
+    }
+
+    /// `secrets` is the data of [`Self::followed_secrets`].
+    pub(super) fn job(&self, around: &Around, secrets: &[Value]) -> Value {
+        let (spec, or) =
+            (
+                self.spec(),
+                |given: &Value, usual: Value| {
+                    if given.is_null() || given == "" { usual } else { given.clone() }
+                },
+            );
+        let (volumes, mounts): (Vec<_>, Vec<_>) = self
+            .volumes()
+            .into_iter()
+            .enumerate()
+            .map(|(index, (path, mut volume))| {
+                volume["name"] = format!("v{index}").into();
+                let mount = json!({"name": volume["name"], "mountPath": path});
+                (volume, mount)
+            })
+            .unzip();
+        let confined = json!({
+            "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
+            "capabilities": {"drop": ["ALL"]},
+        });
+        let non_root = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
+        let mut pod = json!({
+            "restartPolicy": "OnFailure", "serviceAccountName": self.account()["metadata"]["name"],
+            "securityContext": or(&spec["podSecurityContext"], non_root), "volumes": volumes,
+            "containers": [{
+                "name": "helm", "image": or(&spec["jobImage"], IMAGE.into()),
+                "imagePullPolicy": "IfNotPresent", "volumeMounts": mounts,
+                "args": self.arguments(), "env": self.variables(around),
+                "securityContext": or(&spec["securityContext"], confined),
+            }],
+        });
+        if spec["bootstrap"] == true {
+            // The label's value differs between k3s and kubeadm.
+            let term = json!({"matchExpressions": [{"key": CONTROL_PLANE, "operator": "Exists"}]});
+            pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+                json!({"nodeSelectorTerms": [term]});
+            pod["hostNetwork"] = true.into();
+            pod["tolerations"] = json!([
+                {"operator": "Exists", "effect": "NoSchedule"},
+                {"operator": "Exists", "key": "CriticalAddonsOnly"},
+            ]);
+        }
+        let mut job = self.job_named(if self.is_deleted() { "delete" } else { "install" });
+        // Only what users write counts: no upgrade of Kijabi or change of leader upgrades a release.
+        let inputs = json!([self.object["metadata"]["uid"], spec, self.config, secrets]);
+        job["metadata"]["annotations"][HASH] =
+            format!("{:x}", Sha256::digest(inputs.to_string())).into();
+        job["spec"] = json!({
+            "backoffLimit": or(&spec["backOffLimit"], 1_000.into()),
+            "template": {"metadata": {"labels": job["metadata"]["labels"]}, "spec": pod},
+        });
+        job
+    }
+
+    /// Each volume by where it is mounted.
+    fn volumes(&self) -> Vec<(String, Value)> {
+        let (spec, home) = (self.spec(), |name: &str| format!("/home/klipper-helm/{name}"));
+        let scratch = [home(".helm"), home(".cache"), home(".config"), "/tmp".to_owned()];
+        let mut all =
+            Vec::from(scratch.map(|path| (path, json!({"emptyDir": {"medium": "Memory"}}))));
+        // The Secrets may be gone before the chart.
+        if self.is_deleted() {
+            return all;
+        }
+        let [values, content] = self.inputs().map(|mut it| it["metadata"]["name"].take());
+        let own: Vec<_> =
+            self.files().iter().map(|(name, _)| json!({"key": name, "path": name})).collect();
+        let mut sources = vec![json!({"secret": {"name": values, "items": own}})];
+        for (layer, spec) in [spec, self.config].into_iter().enumerate() {
+            let keys = items(&spec["valuesSecrets"])
+                .iter()
+                .flat_map(|it| items(&it["keys"]).iter().map(move |key| (it, key)));
+            sources.extend(keys.zip(2..).map(|((secret, key), number)| {
+                let files =
+                    json!([{"key": key, "path": format!("values-{layer}-{number:04}.yaml")}]);
+                let is_optional = secret["ignoreUpdates"] == true;
+                json!({"secret": {"name": secret["name"], "optional": is_optional, "items": files}})
+            }));
+        }
+        all.push(("/config".to_owned(), json!({"projected": {"sources": sources}})));
+        if !text(&spec["chartContent"]).is_empty() {
+            all.push(("/chart".to_owned(), json!({"configMap": {"name": content}})));
+        }
+        if let Some(name) = spec["authSecret"]["name"].as_str() {
+            all.push(("/auth".to_owned(), json!({"secret": {"secretName": name}})));
+        }
+        if let Some(name) = spec["dockerRegistrySecret"]["name"].as_str() {
+            let files = json!([{"key": ".dockerconfigjson", "path": "config.json"}]);
+            all.push((home(".docker"), json!({"secret": {"secretName": name, "items": files}})));
+        }
+        if let Some(name) = spec["repoCAConfigMap"]["name"].as_str() {
+            all.push(("/ca-files".to_owned(), json!({"configMap": {"name": name}})));
+        }
+        all
+    }
+
+    fn target_namespace(&self) -> &str {
+        self.spec()["targetNamespace"]
+            .as_str()
+            .filter(|it| !it.is_empty())
+            .unwrap_or(self.namespace())
+    }
+
+    fn arguments(&self) -> Vec<String> {
+        if self.is_deleted() {
+            return vec!["delete".to_owned()];
+        }
+        let (spec, mut all) =
+            (self.spec(), vec!["install", "--namespace", self.target_namespace()]);
+        all.extend((spec["createNamespace"] == true).then_some("--create-namespace"));
+        all.extend((spec["takeOwnership"] == true).then_some("--take-ownership"));
+        if !text(&spec["version"]).is_empty() {
+            all.extend(["--version", text(&spec["version"])]);
+        }
+        let set = spec["set"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::iter)
+            .flat_map(|(key, value)| setting(key, value));
+        // A node would expand `$(NAME)` and `$$`.
+        all.into_iter().map(str::to_owned).chain(set).map(|it| it.replace('$', "$$")).collect()
+    }
+
+    fn variables(&self, around: &Around) -> Vec<Value> {
+        let (spec, port) = (self.spec(), around.api_port.to_string());
+        let switch = |field: &str| if spec[field] == true { "true" } else { "false" };
+        // The repository is added under the release's name.
+        let chart = match text(&spec["repo"]) {
+            "" => text(&spec["chart"]).to_owned(),
+            _ => format!("{}/{}", self.name(), text(&spec["chart"])),
+        };
+        let policy = self.config["failurePolicy"].as_str().or(spec["failurePolicy"].as_str());
+        let mut all = vec![
+            ("NAME", self.name()),
+            ("CHART", &chart),
+            ("REPO", text(&spec["repo"])),
+            ("VERSION", text(&spec["version"])),
+            ("TIMEOUT", text(&spec["timeout"])),
+            ("CHART_NAMESPACE", self.namespace()),
+            ("TARGET_NAMESPACE", self.target_namespace()),
+            ("HELM_DRIVER", spec["driver"].as_str().unwrap_or("secret")),
+            ("FAILURE_POLICY", policy.unwrap_or("reinstall")),
+            ("AUTH_PASS_CREDENTIALS", switch("authPassCredentials")),
+            ("INSECURE_SKIP_TLS_VERIFY", switch("insecureSkipTLSVerify")),
+            ("PLAIN_HTTP", switch("plainHTTP")),
+        ];
+        if spec["bootstrap"] == true {
+            all.extend([
+                ("KUBERNETES_SERVICE_HOST", "127.0.0.1"),
+                ("KUBERNETES_SERVICE_PORT", &port),
+                ("BOOTSTRAP", "true"),
+            ]);
+        }
+        // A proxy's URL may have a password.
+        if self.is_privileged() {
+            all.extend(around.proxy_variables.iter().map(|(name, value)| (*name, value.as_str())));
+        }
+        all.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
+    }
+}
+
+/// One entry of `set` as helm's arguments. Texts stay texts, but for those of booleans and null.
+fn setting(key: &str, value: &Value) -> [String; 2] {
+    let Some(given) = value.as_str() else { return ["--set".to_owned(), format!("{key}={value}")] };
+    let is_typed = ["true", "false", "null"].iter().any(|it| given.eq_ignore_ascii_case(it));
+    let (mut pair, mut is_escaped) = (format!("{key}="), false);
+    for letter in given.chars() {
+        if letter == ',' && !is_escaped {
+            pair.push('\\');
+        }
+        pair.push(letter);
+        is_escaped = letter == '\\' && !is_escaped;
+    }
+    [if is_typed { "--set" } else { "--set-string" }.to_owned(), pair]
+}

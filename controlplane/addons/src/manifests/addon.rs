@@ -1,0 +1,165 @@
+//! One manifest and its Addon: applying the objects, and deleting those that it no longer has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use kijabi_client::events::EventType;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::files;
+use crate::api::{self, Api, items, path_of, text};
+
+const ADDONS: &str = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons";
+/// The annotation with an [`Inventory`] as JSON.
+const OBJECTS: &str = "kijabi.io/objects";
+
+/// The paths of applied objects, by UID.
+pub(super) type Inventory = BTreeMap<String, String>;
+
+pub(super) struct Addon<'a> {
+    api: &'a Api,
+    object: Value,
+    pub(super) file: PathBuf,
+}
+
+fn inventory(addon: &Value) -> Inventory {
+    serde_json::from_str(text(&addon["metadata"]["annotations"][OBJECTS])).unwrap_or_default()
+}
+
+impl<'a> Addon<'a> {
+    /// The Addon of this file's name, which is created if it is missing.
+    pub(super) async fn open(api: &'a Api, file: &Path) -> Result<Self, String> {
+        let new = json!({
+            "apiVersion": "k3s.cattle.io/v1", "kind": "Addon",
+            "metadata": {"namespace": "kube-system", "name": files::name(file)},
+            "spec": {"source": file.to_string_lossy()},
+        });
+        api.create(&new).await?;
+        let object = api.get(&path_of(&new)).await?.ok_or("its Addon was deleted")?;
+        Ok(Self { api, object, file: file.to_owned() })
+    }
+
+    /// The other file that the Addon was made for, if there is one.
+    pub(super) fn other_source(&self) -> Option<&Path> {
+        let source = text(&self.object["spec"]["source"]);
+        (source != self.file.to_string_lossy()).then_some(Path::new(source))
+    }
+
+    /// What this file has applied. The objects of an earlier file of its name are not its to delete.
+    pub(super) fn applied(&self) -> Inventory {
+        if self.other_source().is_some() { Inventory::new() } else { inventory(&self.object) }
+    }
+
+    /// Records a warning, and returns `why`.
+    pub(super) fn failed(&self, reason: &str, why: String) -> String {
+        self.api.note(
+            &self.object,
+            EventType::Warning,
+            reason,
+            &format!("{}: {why}", self.file.display()),
+        );
+        why
+    }
+
+    /// Applies all objects, also after one has failed, and returns them.
+    pub(super) async fn apply(&mut self, objects: Vec<Value>) -> Result<Inventory, String> {
+        let (mut applied, mut errors, mut groups) = (Inventory::new(), Vec::new(), BTreeMap::new());
+        let manager = format!("kijabi-manifest-{}", files::name(&self.file));
+        for mut object in objects {
+            let title = format!("{} {}", text(&object["kind"]), text(&object["metadata"]["name"]));
+            let outcome = async {
+                let path = locate(self.api, &mut object, &mut groups).await?;
+                let stored = self.api.apply(&path, &manager, &object).await?;
+                Ok::<_, String>((text(&stored["metadata"]["uid"]).to_owned(), path))
+            };
+            match outcome.await {
+                Ok(entry) => applied.extend([entry]),
+                Err(why) => errors.push(format!("{title}: {why}")),
+            }
+        }
+        let mut both = self.applied();
+        both.retain(|_, path| !applied.values().any(|it| it == path));
+        both.extend(applied.clone());
+        self.record(&both, self.object["spec"]["checksum"].clone()).await?;
+        if errors.is_empty() { Ok(applied) } else { Err(errors.join("; ")) }
+    }
+
+    /// Deletes what neither this file, which has `kept`, nor another one has now.
+    pub(super) async fn prune(&self, kept: &Inventory) -> Result<(), String> {
+        let mut stale = self.applied();
+        stale.retain(|uid, _| !kept.contains_key(uid));
+        if stale.is_empty() {
+            return Ok(());
+        }
+        let all = self.api.get(ADDONS).await?.ok_or("Addons are not served")?;
+        let others = items(&all["items"])
+            .iter()
+            .filter(|it| it["metadata"]["uid"] != self.object["metadata"]["uid"]);
+        let shared: BTreeSet<String> = others.flat_map(|it| inventory(it).into_keys()).collect();
+        for (uid, path) in stale.iter().filter(|(uid, _)| !shared.contains(*uid)) {
+            tracing::info!(manifest = %self.file.display(), path, "deleting an object of a manifest");
+            self.api.delete(path, uid, "Background").await?;
+        }
+        Ok(())
+    }
+
+    /// Notes that the text with this checksum is in force.
+    pub(super) async fn finish(&mut self, kept: &Inventory, checksum: &str) -> Result<(), String> {
+        self.record(kept, checksum.into()).await?;
+        let message = format!("Applied {} objects of {}", kept.len(), self.file.display());
+        self.api.note(&self.object, EventType::Normal, "AppliedManifest", &message);
+        Ok(())
+    }
+
+    /// Deletes its objects and itself.
+    pub(super) async fn remove(&self) -> Result<(), String> {
+        self.prune(&Inventory::new()).await?;
+        self.api
+            .delete(&path_of(&self.object), text(&self.object["metadata"]["uid"]), "Background")
+            .await
+    }
+
+    async fn record(&mut self, objects: &Inventory, checksum: Value) -> Result<(), String> {
+        let patch = json!({
+            "metadata": {"annotations": {OBJECTS: json!(objects).to_string()}},
+            "spec": {"source": self.file.to_string_lossy(), "checksum": checksum},
+        });
+        self.object = self.api.merge(&path_of(&self.object), &patch).await?;
+        Ok(())
+    }
+}
+
+pub(super) fn checksum(manifest: &str) -> String {
+    format!("{:x}", Sha256::digest(manifest))
+}
+
+/// The object's path; its namespace is made to fit. `groups` keeps discovery documents.
+async fn locate(
+    api: &Api,
+    object: &mut Value,
+    groups: &mut BTreeMap<String, Value>,
+) -> Result<String, String> {
+    let version = text(&object["apiVersion"]).to_owned();
+    if !groups.contains_key(&version) {
+        let document = api.get(&api::root(&version)).await?;
+        groups.insert(version.clone(), document.unwrap_or_default());
+    }
+    let mut served = items(&groups[&version]["resources"]).iter();
+    let resource =
+        served.find(|it| it["kind"] == object["kind"] && !text(&it["name"]).contains('/'));
+    let resource = resource
+        .ok_or_else(|| format!("no matches for kind {} in version {version:?}", object["kind"]))?;
+    let metadata = &mut object["metadata"];
+    if resource["namespaced"] != true {
+        metadata["namespace"] = "".into();
+    } else if metadata["namespace"].is_null() || metadata["namespace"] == "" {
+        metadata["namespace"] = "default".into();
+    }
+    Ok(api::path(
+        &version,
+        text(&resource["name"]),
+        text(&metadata["namespace"]),
+        text(&metadata["name"]),
+    ))
+}

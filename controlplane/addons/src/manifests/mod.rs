@@ -1,0 +1,174 @@
+//! Applies the manifests in a directory at the start and when they change.
+//!
+//! An object is deleted only because a whole file that applies without error no longer has it. So a file
+//! is read once it has rested and has no writer, and all files are applied before any is pruned: an
+//! object may have moved to another one.
+
+mod addon;
+pub(crate) mod files;
+mod parse;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::{config_text, tasks};
+
+use self::addon::{Addon, Inventory};
+use self::files::Stamp;
+use crate::api::Api;
+use crate::definitions;
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(30) };
+/// How many looks a file waits for others that keep changing.
+const LOOKS_WAITED_MAX: u32 = 5;
+const READ: &str = "ReadManifestFailed";
+const PARSE: &str = "ParseManifestFailed";
+const APPLY: &str = "ApplyManifestFailed";
+
+struct File {
+    stamp: Stamp,
+    /// `None` once it is applied.
+    due: Option<Instant>,
+    failures: u32,
+}
+
+/// A file whose objects are applied, and which is still to be pruned.
+struct Applied<'a> {
+    addon: Addon<'a>,
+    objects: Inventory,
+    checksum: String,
+}
+
+struct Directory<'a> {
+    api: &'a Api,
+    root: &'a Path,
+    disabled: &'a [String],
+    files: BTreeMap<PathBuf, File>,
+}
+
+/// Runs until dropped.
+pub(crate) async fn run(api: Api, root: &Path, disabled: &[String]) {
+    let mut directory = Directory { api: &api, root, disabled, files: BTreeMap::new() };
+    let mut waited = 0;
+    loop {
+        let (began, owned) = (clock::now(), root.to_owned());
+        match blocking(move || files::find(&owned)).await {
+            Ok(found) => {
+                waited = if directory.notice(found) { waited + 1 } else { 0 };
+                if waited == 0 || waited > LOOKS_WAITED_MAX {
+                    directory.sync(began).await;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(error, "no manifests are applied");
+                tokio::time::sleep(RETRY.max).await;
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tasks::blocking(work).await.map_err(|error| error.to_string())?
+}
+
+impl<'a> Directory<'a> {
+    /// Returns whether a file is new or has changed.
+    fn notice(&mut self, found: BTreeMap<PathBuf, Stamp>) -> bool {
+        self.files.retain(|path, known| found.get(path) == Some(&known.stamp));
+        let has_changed = self.files.len() < found.len();
+        for (path, stamp) in found {
+            self.files.entry(path).or_insert(File {
+                stamp,
+                due: Some(clock::now() + LOOK_EVERY),
+                failures: 0,
+            });
+        }
+        has_changed
+    }
+
+    async fn sync(&mut self, now: Instant) {
+        let due = self.files.iter().filter(|(_, file)| file.due.is_some_and(|at| at <= now));
+        let due: Vec<PathBuf> = due.map(|(path, _)| path.clone()).collect();
+        if due.is_empty() {
+            return;
+        }
+        definitions::ensure(self.api, &definitions::addon()).await;
+        let asked = due.clone();
+        let Ok(written) = blocking(move || Ok(files::being_written(&asked))).await else { return };
+        let mut applied = Vec::new();
+        for path in &due {
+            match self.apply(path, written.contains(path)).await {
+                Ok(Some(file)) => applied.push(file),
+                outcome => self.settle(path, outcome.map(drop)),
+            }
+        }
+        for Applied { mut addon, objects, checksum } in applied {
+            let pruned = async {
+                addon.prune(&objects).await?;
+                addon.finish(&objects, &checksum).await
+            };
+            let outcome = pruned.await.map_err(|why| addon.failed(APPLY, why));
+            self.settle(&addon.file, outcome);
+        }
+    }
+
+    /// `None` for a file that is disabled.
+    async fn apply(&self, path: &Path, has_writer: bool) -> Result<Option<Applied<'a>>, String> {
+        let mut addon = Addon::open(self.api, path).await?;
+        if let Some(other) = addon.other_source().filter(|it| self.files.contains_key(*it)) {
+            return Err(
+                addon.failed(READ, format!("{} has the same name: rename one", other.display()))
+            );
+        }
+        if self.disabled.iter().any(|name| files::is_named(self.root, path, name)) {
+            return addon.remove().await.map(|()| None).map_err(|why| addon.failed(APPLY, why));
+        }
+        if has_writer {
+            return Err(addon.failed(READ, "a process has it open for writing".to_owned()));
+        }
+        let (file, stamp) = (path.to_owned(), self.files[path].stamp);
+        let manifest =
+            blocking(move || read(&file, stamp)).await.map_err(|why| addon.failed(READ, why))?;
+        let (checksum, is_abrupt) = (addon::checksum(&manifest), parse::ends_abruptly(&manifest));
+        let objects = blocking(move || parse::objects(&manifest))
+            .await
+            .map_err(|why| addon.failed(PARSE, why))?;
+        let cut_off = || {
+            "it lacks objects that it had, and may be cut off: end its last line to delete them"
+                .to_owned()
+        };
+        if is_abrupt && objects.len() < addon.applied().len() {
+            return Err(addon.failed(PARSE, cut_off()));
+        }
+        let objects = addon.apply(objects).await.map_err(|why| addon.failed(APPLY, why))?;
+        // The cut may also be in the last object's name.
+        if is_abrupt && objects.len() < addon.applied().len() {
+            return Err(addon.failed(PARSE, cut_off()));
+        }
+        Ok(Some(Applied { addon, objects, checksum }))
+    }
+
+    fn settle(&mut self, path: &Path, outcome: Result<(), String>) {
+        let Some(file) = self.files.get_mut(path) else { return };
+        file.due = outcome.is_err().then(|| clock::now() + RETRY.exact(file.failures));
+        if let Err(error) = outcome {
+            file.failures = file.failures.saturating_add(1);
+            if file.failures.is_power_of_two() {
+                tracing::warn!(manifest = %path.display(), error, "a manifest is not applied");
+            }
+        }
+    }
+}
+
+fn read(path: &Path, stamp: Stamp) -> Result<String, String> {
+    stamp.ok_or("it is not a regular file")?;
+    let manifest = config_text::read(path).map_err(|error| error.to_string())?;
+    if files::stamp(path) == stamp { Ok(manifest) } else { Err("it is being changed".to_owned()) }
+}

@@ -1,0 +1,98 @@
+//! The objects in a manifest's text, as kubectl reads them. Pure.
+
+use kijabi_model::codec::{untyped, yaml};
+use serde_json::Value;
+
+use crate::api::{items, text};
+
+/// Objects in one file. Their list has to fit into an annotation.
+const OBJECTS_MAX: usize = 1_000;
+/// All of them as JSON: aliases let a small text stand for much.
+const BYTES_MAX: usize = 32 << 20;
+
+/// The objects in the order in which they can be created.
+pub(super) fn objects(manifest: &str) -> Result<Vec<Value>, String> {
+    let (mut all, mut bytes, mut is_blank) = (Vec::new(), 0, true);
+    for (line, document) in documents(manifest) {
+        let here = |why: String| format!("the document at line {line}: {why}");
+        for value in values(document).map_err(here)?.into_iter().filter(|it| !it.is_null()) {
+            is_blank = false;
+            bytes += value.to_string().len();
+            add(value, &mut all).map_err(here)?;
+        }
+        if all.len() > OBJECTS_MAX || bytes > BYTES_MAX {
+            return Err(format!(
+                "it has more than {OBJECTS_MAX} objects or {} MiB",
+                BYTES_MAX >> 20
+            ));
+        }
+    }
+    if is_blank {
+        return Err("it is empty; a List with `items: []` deletes all of its objects".to_owned());
+    }
+    all.sort_by_key(|it| !matches!(text(&it["kind"]), "Namespace" | "CustomResourceDefinition"));
+    Ok(all)
+}
+
+/// Whether the text may have been cut off, although it can be parsed.
+pub(super) fn ends_abruptly(manifest: &str) -> bool {
+    let is_json = manifest.trim_start().starts_with('{') && manifest.ends_with('}');
+    !is_json && !manifest.ends_with('\n')
+}
+
+/// Each YAML document with the number of its first line.
+fn documents(manifest: &str) -> Vec<(usize, &str)> {
+    let (mut all, mut first, mut start, mut at) = (Vec::new(), 1, 0, 0);
+    for (index, line) in manifest.split_inclusive('\n').enumerate() {
+        let rest = line.strip_prefix("---").or_else(|| line.strip_prefix("..."));
+        let rest = rest.filter(|it| it.chars().next().is_none_or(char::is_whitespace));
+        if let Some(rest) = rest.or(line.starts_with("%YAML").then_some("")) {
+            all.push((first, &manifest[start..at]));
+            (first, start) = (index + 1, at + line.len() - rest.len());
+        }
+        at += line.len();
+    }
+    all.push((first, &manifest[start..]));
+    all
+}
+
+fn values(document: &str) -> Result<Vec<Value>, String> {
+    // JSON objects may follow each other without a separator.
+    let mut stream = serde_json::Deserializer::from_str(document).into_iter::<Value>();
+    if let Some(Ok(first @ Value::Object(_))) = stream.next()
+        && !document[stream.byte_offset()..].trim_start().starts_with('#')
+    {
+        let all = [Ok(first)].into_iter().chain(stream).take(OBJECTS_MAX + 1);
+        return all.collect::<Result<_, _>>().map_err(|error| error.to_string());
+    }
+    let parsed = yaml::parse(document.as_bytes())?;
+    // A lost `---` would hide the first of two objects.
+    if parsed.duplicates.is_some_and(|it| it.contains("\"apiVersion\"")) {
+        return Err("apiVersion is given twice: is a `---` missing?".to_owned());
+    }
+    Ok(vec![untyped(parsed.node).object])
+}
+
+fn add(mut object: Value, all: &mut Vec<Value>) -> Result<(), String> {
+    if text(&object["kind"]).ends_with("List") && object["items"].is_array() {
+        return items(&object["items"]).iter().try_for_each(|item| add(item.clone(), all));
+    }
+    for (field, value) in [
+        ("apiVersion", &object["apiVersion"]),
+        ("kind", &object["kind"]),
+        ("metadata.name", &object["metadata"]["name"]),
+    ] {
+        if text(value).is_empty() {
+            return Err(format!("an object has no {field}"));
+        }
+    }
+    // What `kubectl get -o yaml` has left there.
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "uid"]
+        {
+            metadata.remove(field);
+        }
+    }
+    all.push(object);
+    Ok(())
+}
