@@ -99,6 +99,12 @@ impl SeenNode {
         parsed.take(crate::limits::NODE_ADDRESSES_MAX)
     }
 
+    /// The addresses that its connections to other nodes' pods come from, if it runs the built-in ingress.
+    pub(crate) fn ingress_sources(&self) -> Vec<Ipv4Addr> {
+        let both = [self.pod_range().map(|it| it.network()), self.internal_address()];
+        both.into_iter().flatten().filter(|_| self.annotation(INGRESS_PORTS).is_some()).collect()
+    }
+
     pub(crate) fn has_taint(&self, key: &str) -> bool {
         self.spec.taints.iter().flatten().any(|it| it.key == key)
     }

@@ -110,7 +110,11 @@ pub async fn run_with_add_ons(
     };
     let proxy = network.start(node).await?;
     let (ready, services_are_there) = oneshot::channel();
-    let proxy = tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()));
+    let proxy = if shared.host.add_ons.service_proxy {
+        tasks::spawn("dns-proxy", proxy.run_for_dns(ready, shutdown.clone()))
+    } else {
+        tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()))
+    };
     // A program that starts asks the API at once; one that has to wait for it gives up.
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
     let _ = node_ready.send(());
@@ -268,8 +272,7 @@ fn shared(
         host: host.clone(),
         stats: Stats::default(),
         orders: Orders::default(),
-        isolation: config
-            .owns_network()
+        isolation: (config.owns_network() && !host.add_ons.network_policies)
             .then(|| Isolation::new(&facts.name, &paths.network(), dns_service(config))),
     })
 }

@@ -129,6 +129,12 @@ pub struct Config {
 pub struct AddOns {
     /// The node's place in a cloud.
     pub cloud: Cloud,
+    /// Whether another server is the cluster DNS.
+    pub dns: bool,
+    /// Whether another proxy forwards Services.
+    pub service_proxy: bool,
+    /// Whether another program enforces NetworkPolicies, or none.
+    pub network_policies: bool,
 }
 
 /// The node's HTTPS server (the kubelet's port 10250).

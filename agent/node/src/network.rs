@@ -54,8 +54,11 @@ impl Network<'_> {
         let events = Recorder::spawn(client, "kube-proxy", name, EventApi::Core, shutdown.clone());
         if let Some(isolation) = shared.isolation.clone() {
             let (client, monitor) = (config.client.clone(), host.network.clone());
+            isolation.admit_ingress(directory);
             let enforcing = isolation.run(client, monitor, events.clone(), shutdown.clone());
             tasks::spawn("network-policies", enforcing);
+        } else if host.add_ons.network_policies {
+            kijabi_network::policies::remove(&names).await?;
         }
         let (node, device) = (config.node_name.clone(), names.balancers());
         let balancers = Balancers { node, device, directory: directory.clone() };
@@ -173,7 +176,7 @@ impl Network<'_> {
     /// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
     fn start_dns(&self, own: Option<Ipv4Net>) -> Option<DnsServer> {
         let Self { config, directory, shutdown, .. } = *self;
-        let service = dns_service(config)?;
+        let service = dns_service(config).filter(|_| !self.shared.host.add_ons.dns)?;
         let address = match self.shared.node.ip {
             IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
             _ => None,
@@ -206,5 +209,10 @@ async fn report_problems(host: Arc<Host>) {
 
 fn reporter(shared: &Shared) -> components::Reporter<'_> {
     let (addons, source) = (&shared.known.addons, shared.source.as_ref());
-    components::Reporter { addons, source, ip: shared.node.ip }
+    components::Reporter {
+        addons,
+        source,
+        ip: shared.node.ip,
+        forwards_services: !shared.host.add_ons.service_proxy,
+    }
 }

@@ -6,6 +6,9 @@ use std::time::Duration;
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// How long a client may take to send the head of a request, and to be silent between two.
 pub(crate) const HEADER_MAX: Duration = Duration::from_secs(60);
+/// Header fields of a message over HTTP/1.1, and their size in a request over HTTP/2.
+pub(crate) const HEADERS_MAX: usize = 256;
+pub(crate) const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// How long a TLS handshake may take.
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a pod may take to begin its answer.

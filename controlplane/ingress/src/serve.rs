@@ -20,7 +20,10 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::certificates::Certificates;
 use crate::forward::{Forwarder, Origin};
-use crate::limits::{CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_MAX, STREAMS_MAX};
+use crate::limits::{
+    CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_BYTES_MAX, HEADER_MAX, HEADERS_MAX,
+    STREAMS_MAX,
+};
 use crate::places::Place;
 
 /// What each connection needs.
@@ -102,6 +105,8 @@ impl Server {
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
         builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
+        builder.http1().max_headers(HEADERS_MAX);
+        builder.http2().max_header_list_size(HEADER_BYTES_MAX);
         builder.http2().keep_alive_interval(HEADER_MAX);
         let (forwarder, heard) = (self.forwarder.clone(), Heard::new());
         let service = service_fn(|request| {

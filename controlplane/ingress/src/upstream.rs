@@ -1,5 +1,6 @@
 //! Sends a request to a backend: connection pools, TLS, external names, and why it failed.
 
+mod dial;
 mod http2;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,6 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use kijabi_client::Key;
 use kijabi_common::tasks;
@@ -28,11 +28,11 @@ use tokio::sync::Semaphore;
 use crate::backends::{Backends, Endpoints};
 use crate::body::{self, Body, BoxError};
 use crate::failure::Failure;
-use crate::limits::{HTTP2_REQUESTS_MAX, IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
+use crate::limits::{HEADERS_MAX, HTTP2_REQUESTS_MAX, IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-type Connector = HttpsConnector<HttpConnector<Resolver>>;
+type Connector = HttpsConnector<dial::Dialer>;
 /// Whether a pool speaks HTTP/2, its connect timeout, which is a bounded number of seconds, and the
 /// seconds for which a backend may refuse to read.
 type PoolKey = (bool, Duration, u64);
@@ -110,8 +110,8 @@ impl Upstream {
         let stalled = (call.send_timeout.max(connect_timeout).as_secs() + 1).next_power_of_two();
         let mut pools = self.pools.lock();
         let pool = pools.entry((is_http2, connect_timeout, stalled)).or_insert_with(|| {
-            let mut tcp = kijabi_net::http::tcp_with(self.resolver.clone(), Some(connect_timeout));
-            tcp.set_tcp_user_timeout(Some(Duration::from_secs(stalled)));
+            let (resolver, stalled) = (self.resolver.clone(), Duration::from_secs(stalled));
+            let tcp = dial::Dialer { resolver, connect_timeout, stalled };
             // Backends are not authenticated, as by default in ingress-nginx.
             let protocols = if is_http2 { tls::HTTP2 } else { tls::HTTP1 };
             let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
@@ -121,6 +121,7 @@ impl Upstream {
                 return Arc::new(Pool::Http2(http2::Pool::new(connector, requests)));
             }
             let pool = kijabi_net::http::client()
+                .http1_max_headers(HEADERS_MAX)
                 .pool_idle_timeout(IDLE_TIME)
                 .pool_max_idle_per_host(IDLE_MAX)
                 .build(connector);

@@ -1,15 +1,24 @@
 //! The values of `--disable`: built-in parts, by k3s' names, too, and manifests.
 
+use kijabi_agent::{AddOns, Config};
 use serde::{Deserialize, Serialize};
 
+use super::ingress::IngressPorts;
+
 pub(crate) const HELM: &str = "helm-controller";
-const PARTS: [&str; 1] = [HELM];
+pub(crate) const DNS: &str = "coredns";
+pub(crate) const PROXY: &str = "kube-proxy";
+const POLICIES: &str = "network-policy";
+const BALANCER: &str = "servicelb";
+const INGRESS: [&str; 2] = ["ingress", "traefik"];
+const PARTS: [&str; 7] = [HELM, DNS, PROXY, POLICIES, BALANCER, INGRESS[0], INGRESS[1]];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 #[serde(transparent)]
 pub(crate) struct Disabled {
-    /// Turn a built-in part off on this machine: helm-controller. Any other name is that of a manifest, whose objects are deleted.
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    /// Turn a built-in part off on this machine: ingress (or traefik), servicelb, coredns, kube-proxy,
+    /// network-policy, helm-controller. Any other name is that of a manifest, whose objects are deleted.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name)]
     disable: Vec<String>,
 }
 
@@ -22,8 +31,34 @@ impl Disabled {
         self.disable.iter().any(|name| name == part)
     }
 
+    pub(crate) fn ingress_ports(&self, given: IngressPorts) -> IngressPorts {
+        if INGRESS.iter().any(|name| self.has(name)) { IngressPorts(0, 0) } else { given }
+    }
+
+    /// Turns the agent's parts off.
+    pub(crate) fn apply(&self, config: &mut Config) -> AddOns {
+        config.network.disable_servicelb |= self.has(BALANCER);
+        if INGRESS.iter().any(|name| self.has(name)) {
+            config.ingress_ports.clear();
+        }
+        let mut add_ons = AddOns::default();
+        add_ons.dns = self.has(DNS);
+        add_ons.service_proxy = self.has(PROXY);
+        add_ons.network_policies = self.has(POLICIES);
+        add_ons
+    }
+
     /// A manifest may have the name of the part that it replaces.
     pub(crate) fn manifests(&self) -> Vec<String> {
         self.disable.iter().filter(|name| !PARTS.contains(&name.as_str())).cloned().collect()
+    }
+}
+
+/// Refuses k3s' names of parts that have no switch here.
+fn name(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        "metrics-server" => Err("leave it out: a metrics-server takes over once it is installed"),
+        "local-storage" => Err("leave it out: a newer default StorageClass replaces local-path"),
+        name => Ok(name.to_owned()),
     }
 }

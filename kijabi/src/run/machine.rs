@@ -227,11 +227,7 @@ async fn start_control_plane_clients(
         node_monitor_grace_period: grace_period(settings)?,
         metrics_address: Some(settings.node_ip),
         ingress_address: settings.node_ip,
-        ingress_ports: settings
-            .control_plane
-            .as_ref()
-            .map(|plane| plane.ingress_ports)
-            .unwrap_or_default(),
+        ingress_ports: settings.disable.ingress_ports(settings.plane()?.ingress_ports),
     };
     control_plane.start(roles).await?;
 
@@ -351,7 +347,7 @@ fn start_agent(
     }
     let bind = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), settings.kubelet_port).into();
     config.server = Some(files.server(bind));
-    let mut add_ons = kijabi_agent::AddOns::default();
+    let mut add_ons = settings.disable.apply(&mut config);
     add_ons.cloud = settings.cloud.clone();
     let options = (config, add_ons, lasting.upgrades.clone());
     roles.start(clients::AGENT, options, |(config, add_ons, upgrades), stop| {

@@ -150,7 +150,7 @@ async fn start_clients(
         // Simulated clusters run side by side, and would contend for the ports.
         metrics_address: (args.hollow == 0).then_some(address),
         ingress_address: address,
-        ingress_ports: args.ingress_ports,
+        ingress_ports: args.disabled.ingress_ports(args.ingress_ports),
     };
     control_plane.start(roles).await?;
     let admin = component::client(&pki.admin_kubeconfig()?).await?;
@@ -162,10 +162,13 @@ async fn start_clients(
     if args.hollow > 0 {
         roles.start_hollow_nodes(admin, args.hollow, api);
     } else {
-        let config = agent_config(args, data, node_name, pki).await?;
+        let mut config = agent_config(args, data, node_name, pki).await?;
+        let add_ons = args.disabled.apply(&mut config);
         super::chores::follow_certificates(data, shutdown);
         super::chores::label_node(admin, node_name.to_owned(), shutdown);
-        roles.start(clients::AGENT, config, kijabi_agent::run);
+        roles.start(clients::AGENT, (config, add_ons), |(config, add_ons), stop| {
+            kijabi_agent::run_with_add_ons(config, add_ons, None, stop)
+        });
     }
     Ok(())
 }

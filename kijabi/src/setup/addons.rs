@@ -4,9 +4,12 @@
 use std::path::Path;
 
 use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Service;
 use kijabi_addons::takeover;
 use kijabi_agent::components::{ADDON_IMAGE, AGENT_LABEL, DESCRIPTION, DNS, PROXY};
+use kijabi_network::dns::STANDBY_PORT;
 use kube::Client;
+use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::machine::settings::Settings;
@@ -30,13 +33,20 @@ pub(crate) async fn take_over(
     Ok(())
 }
 
-/// Creates both, unless there are objects of their names.
-pub(crate) async fn create(client: &Client) -> anyhow::Result<()> {
+/// Creates both, unless they are disabled or there are objects of their names.
+pub(crate) async fn create(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let mut proxy = workload(PROXY, "kube-proxy", "system-node-critical");
     let pod = &mut proxy["spec"]["template"]["spec"];
     pod["hostNetwork"] = json!(true);
     pod["tolerations"] = json!([{"operator": "Exists"}]);
-    post(client, "daemonsets", &proxy).await.context("cannot create the DaemonSet kube-proxy")?;
+    if !settings.disable.has(disabled::PROXY) {
+        post(client, "daemonsets", &proxy)
+            .await
+            .context("cannot create the DaemonSet kube-proxy")?;
+    }
+    if settings.disable.has(disabled::DNS) {
+        return Ok(());
+    }
 
     let mut dns = workload(DNS, "kube-dns", "system-cluster-critical");
     dns["spec"]["replicas"] = json!(2);
@@ -49,7 +59,26 @@ pub(crate) async fn create(client: &Client) -> anyhow::Result<()> {
         "labelSelector": {"matchLabels": {"k8s-app": "kube-dns"}}}});
     dns["spec"]["template"]["spec"]["affinity"] =
         json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [apart]}});
+    if settings.cni.is_some() {
+        use_node_addresses(client, &mut dns).await.context("cannot change the Service kube-dns")?;
+    }
     post(client, "deployments", &dns).await.context("cannot create the Deployment coredns")
+}
+
+/// With another CNI plugin the endpoints of `kube-dns` are nodes, whose port 53 is not ours to take.
+async fn use_node_addresses(client: &Client, dns: &mut Value) -> kube::Result<()> {
+    let both = [("dns", "UDP"), ("dns-tcp", "TCP")];
+    let own = both
+        .map(|(name, over)| json!({"name": name, "protocol": over, "containerPort": STANDBY_PORT}));
+    dns["spec"]["template"]["spec"]["containers"][0]["ports"] = json!(own);
+    let ports = both.map(
+        |(name, over)| json!({"name": name, "protocol": over, "port": 53, "targetPort": name}),
+    );
+    let patch = Patch::Merge(json!({"spec": {"ports": ports}}));
+    let services = Api::<Service>::namespaced(client.clone(), "kube-system");
+    kijabi_client::errors::ignore_not_found(
+        services.patch("kube-dns", &PatchParams::default(), &patch).await,
+    )
 }
 
 fn workload(name: &str, app: &str, priority_class: &str) -> Value {

@@ -57,7 +57,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
         }
     } else {
         // A cluster that was restored or taken over keeps the add-ons that it had.
-        addons::create(&client).await?;
+        addons::create(&client, &settings).await?;
     }
     let port = settings.control_plane.as_ref().map(|plane| plane.bind_port);
     let server = SocketAddr::new(settings.node_ip, port.unwrap_or(machine.apiserver_bind_port));

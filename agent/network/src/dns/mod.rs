@@ -69,7 +69,7 @@ const PORTS: std::ops::Range<u16> = 20_000..30_000;
 /// How often the server shows the kernel that it can answer.
 pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The port at which a node takes other nodes' queries. It exists in the proxy's rules only.
-pub(crate) const STANDBY_PORT: u16 = 10_253;
+pub const STANDBY_PORT: u16 = 10_253;
 
 /// The sockets of the server.
 #[derive(Debug)]

@@ -26,6 +26,8 @@ use super::custom::Custom;
 use super::forwarders::Forwarders;
 use super::message::{Request, is_failure};
 
+/// The bits QR and TC in the third byte of a message.
+const TRUNCATED_RESPONSE: u8 = 0x82;
 /// Time for one server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
 /// Largest answer over UDP; the question says that it should be smaller.
@@ -257,6 +259,13 @@ async fn by_udp(server: SocketAddr, question: &Message) -> std::io::Result<Messa
         let length = socket.recv(&mut buffer).await?;
         if let Some(answer) = response_to(question, &buffer[..length]) {
             return Ok(answer);
+        }
+        // A truncated response may end inside a record (RFC 2181, section 9).
+        if let [high, low, flags, ..] = buffer[..length]
+            && u16::from_be_bytes([high, low]) == question.id
+            && flags & TRUNCATED_RESPONSE == TRUNCATED_RESPONSE
+        {
+            return by_tcp(server, question).await;
         }
     }
 }

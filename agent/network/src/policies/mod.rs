@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kijabi_client::cache::{Cache, spawn_watch};
+use kijabi_client::cache::{Cache, Key, spawn_watch};
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
@@ -46,6 +46,7 @@ use crate::netlink::IPV4;
 use crate::nft::nft;
 use crate::proxy::kernel::filter_bridges;
 use crate::ruleset::Written;
+use crate::services::Directory;
 use crate::{Error, Monitor, Names};
 
 /// The pods that rules can name. Each node watches them all, so their first changes are left out.
@@ -79,6 +80,8 @@ pub struct Isolation {
     asked: AtomicU64,
     written: watch::Sender<u64>,
     wake: Notify,
+    /// Where the built-in ingress connects from, by node.
+    ingress: Mutex<BTreeMap<Key, Vec<Ipv4Addr>>>,
     /// The pods that the table has rules for.
     isolated: Mutex<BTreeSet<Ipv4Addr>>,
 }
@@ -107,8 +110,22 @@ impl Isolation {
             asked: AtomicU64::new(0),
             written: watch::Sender::new(0),
             wake: Notify::new(),
+            ingress: Mutex::default(),
             isolated: Mutex::default(),
         })
+    }
+
+    /// Has the built-in ingress count as a pod of `kube-system`. `directory` must still be empty.
+    pub fn admit_ingress(self: &Arc<Self>, directory: &Directory) {
+        let this = self.clone();
+        directory.nodes.subscribe(move |change| {
+            let [old, new] = [&change.old, &change.new]
+                .map(|it| it.as_ref().map(|node| node.ingress_sources()).unwrap_or_default());
+            if old != new {
+                this.ingress.lock().insert(Key::of(&**change.latest()), new);
+                this.wake.notify_one();
+            }
+        });
     }
 
     /// Returns once the rules of a pod are in force that has just been given this address.
@@ -284,7 +301,8 @@ impl Isolation {
         starting.retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         self.starting.lock().retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         pods.extend(starting.into_values().map(|(_, member)| member));
-        plan(&World { policies, namespaces: self.namespaces.all(), pods, dns: self.dns })
+        let ingress = self.ingress.lock().values().flatten().copied().collect();
+        plan(&World { policies, ingress, namespaces: self.namespaces.all(), pods, dns: self.dns })
     }
 
     /// Tells the kernel. `old`: what it has; none: nobody knows.

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) pods: Vec<Member>,
     /// The service address of the cluster DNS.
     pub(super) dns: Option<Ipv4Addr>,
+    /// Where the built-in ingress connects from.
+    pub(super) ingress: BTreeSet<Ipv4Addr>,
 }
 
 /// A policy, read once.
@@ -213,6 +215,8 @@ impl Writer<'_> {
         }
         if way == Way::Egress {
             chain.extend(self.accept_dns(namespace, rule, pod));
+        } else {
+            chain.extend(self.accept_ingress(namespace, rule, pod));
         }
         if rule.peers.is_empty() {
             chain.extend(self.accept(way, namespace, None, rule.ports, pod));
@@ -236,6 +240,35 @@ impl Writer<'_> {
             }
         }
         self.spend(namespace, 0)
+    }
+
+    /// The rule that accepts the built-in ingress of other nodes, if `rule` would allow its pod.
+    ///
+    /// What those nodes masquerade has the same source. But the ingress sends with the highest TTL, which
+    /// no forwarded packet has (RFC 5082); this node has taken one off.
+    fn accept_ingress(
+        &mut self,
+        namespace: &str,
+        rule: &Allowed<'_>,
+        pod: &Member,
+    ) -> Option<String> {
+        let labels = [("app.kubernetes.io/name".to_owned(), "kijabi-ingress".to_owned())].into();
+        let ingress = [Member { namespace: "kube-system".to_owned(), labels, ..Member::default() }];
+        let mut peers = rule.peers.iter().filter(|peer| peer.ip_block.is_none());
+        if self.world.ingress.is_empty()
+            || !peers.any(|peer| {
+                self.members(&ingress, namespace, peer).is_some_and(|it| !it.is_empty())
+            })
+        {
+            return None;
+        }
+        let sources: Vec<_> = self.world.ingress.iter().map(Ipv4Addr::to_string).collect();
+        let accept = self.accept(Way::Ingress, namespace, None, rule.ports, pod);
+        let chain = self.shared_chain(accept);
+        Some(format!(
+            "meta l4proto tcp ip ttl 254 ip saddr {{ {} }} jump {chain}",
+            sources.join(", ")
+        ))
     }
 
     /// The rules that accept queries to the agent's DNS server, if `rule` would allow them to CoreDNS.

@@ -32,6 +32,7 @@ fn world(policies: &[Value]) -> World {
     World {
         policies: policies.iter().map(policy).collect(),
         dns: None,
+        ingress: [].into(),
         namespaces: ["a", "b", "kube-system"].map(namespace).to_vec(),
         pods: vec![
             pod("a", 2, "web", 80),

@@ -34,7 +34,7 @@ pub struct DnsServer {
 
 impl DnsServer {
     /// Declares its sets and chains inside a table's block. The chain `to-dns` forwards queries.
-    pub(super) fn declare(&self, text: &mut String) {
+    pub(super) fn declare(&self, cluster: Option<Ipv4Net>, text: &mut String) {
         let Self { service, port, .. } = self;
         let timeout = (HEARTBEAT_EVERY * HEARTBEATS_MISSED_MAX).as_secs();
         let target =
@@ -50,6 +50,17 @@ impl DnsServer {
                 to(STANDBY_PORT)
             );
             is_not_for_others = format!("ct original ip daddr != {standby} ");
+        } else if let Some(node) = self.address {
+            // For service proxies that go by the endpoints of `kube-dns`. Others on the LAN get no answer.
+            for from in cluster.iter().map(Ipv4Net::to_string).chain(["@node-addresses".to_owned()])
+            {
+                let _ = writeln!(
+                    for_others,
+                    "ip saddr {from} ip daddr {node} {} {forward}",
+                    to(STANDBY_PORT)
+                );
+            }
+            is_not_for_others = format!("ct original proto-dst != {STANDBY_PORT} ");
         }
         // The server answers at those addresses only. A query that finds its port closed ends the wait
         // for heartbeats, and its client is told, so that it asks again at once. If nobody else can
@@ -95,9 +106,11 @@ pub(super) fn without_agents(
         let address = endpoint.addresses.first().and_then(|it| it.parse::<Ipv4Addr>().ok());
         address.zip(range).is_some_and(|(it, range)| (it & range.hostmask()).is_unspecified())
     };
+    let has_only_agents =
+        slice.ports.iter().flatten().any(|it| it.port == Some(STANDBY_PORT.into()));
     let mut slice = slice.clone();
     if let Some(endpoints) = &mut slice.endpoints {
-        endpoints.retain(|it| !is_agent(it));
+        endpoints.retain(|it| !has_only_agents && !is_agent(it));
     }
     slice
 }

@@ -22,6 +22,8 @@ pub(super) struct Frame {
     /// answers back.
     pub(super) bridge_is_filtered: bool,
     pub(super) dns: Option<DnsServer>,
+    /// Whether the other Services are left to another proxy.
+    pub(super) is_only_for_dns: bool,
 }
 
 // === impl Frame ===
@@ -30,14 +32,16 @@ impl Frame {
     /// The chains that the kernel calls, and those that all services share.
     pub(super) fn chains(&self, text: &mut String) {
         let Self { bridge, tunnel, .. } = self;
-        let port = "meta l4proto . th dport";
+        // Before the rules of another service proxy, which has the usual priority.
+        let priority = if self.is_only_for_dns { -101 } else { -100 };
+        text.push_str(SETS);
         if let Some(dns) = &self.dns {
-            dns.declare(text);
+            dns.declare(self.cluster, text);
         }
         // What a flooding pod sends is not translated: the reset would come from the wrong address.
         let _ = write!(
             text,
-            "{SETS}set flooding {{ type ipv4_addr; flags timeout; }}\n\
+            "set flooding {{ type ipv4_addr; flags timeout; }}\n\
              chain forward-services {{\n\
                ip daddr @cluster-ips jump to-services\n{}\
                ip daddr @cluster-ips return\n{SKIP}\
@@ -45,13 +49,13 @@ impl Frame {
                fib daddr type local jump to-node-ports\n\
              }}\n\
              chain dnat-prerouting {{\n\
-               type nat hook prerouting priority -100; policy accept;\n\
+               type nat hook prerouting priority {priority}; policy accept;\n\
                iifname \"kj*\" iifname != {{ \"{bridge}\", \"{tunnel}\" }} return\n\
                ip saddr @flooding return\n\
                jump forward-services\n\
              }}\n\
              chain dnat-output {{\n\
-               type nat hook output priority -100; policy accept;\n\
+               type nat hook output priority {priority}; policy accept;\n\
                jump forward-services\n\
              }}\n\
              chain refuse {{\n\
@@ -77,6 +81,11 @@ impl Frame {
                  }}\n"
             );
         }
+        self.guard_and_masquerade(text);
+    }
+
+    fn guard_and_masquerade(&self, text: &mut String) {
+        let port = "meta l4proto . th dport";
         // Loopback addresses may be routed here (see `kernel.rs`), but not from elsewhere. The number
         // that `pools.rs` has left in a packet's priority must not reach a queueing discipline.
         let _ = write!(

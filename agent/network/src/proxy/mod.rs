@@ -123,10 +123,26 @@ struct State {
 impl Proxy {
     /// Keeps the table until the shutdown. It stays then: containers go on. `ready` is told once the
     /// table is there.
-    pub async fn run(mut self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
+    pub async fn run(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
+        self.serve(false, ready, shutdown).await;
+    }
+
+    /// The same beside another service proxy: only queries to the built-in DNS server are forwarded.
+    pub async fn run_for_dns(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
+        Self { health_port: None, metrics_address: None, ..self }
+            .serve(true, ready, shutdown)
+            .await;
+    }
+
+    async fn serve(
+        mut self,
+        is_only_for_dns: bool,
+        ready: oneshot::Sender<()>,
+        shutdown: Shutdown,
+    ) {
         tokio::select! {
             () = shutdown.wait() => {}
-            () = self.keep_table(ready, &shutdown) => {}
+            () = self.keep_table(is_only_for_dns, ready, &shutdown) => {}
         }
         if self.dns.is_some()
             && let Err(error) = nft(&dns::handover(&table_name(&self.names))).await
@@ -142,7 +158,12 @@ impl Proxy {
         node.pod_range().filter(|_| node.backend().is_some() || name == self.node)
     }
 
-    async fn keep_table(&mut self, ready: oneshot::Sender<()>, shutdown: &Shutdown) {
+    async fn keep_table(
+        &mut self,
+        is_only_for_dns: bool,
+        ready: oneshot::Sender<()>,
+        shutdown: &Shutdown,
+    ) {
         let (changes, mut rules) = (self.directory.changes(), self.monitor.rules());
         let told = changes.clone();
         self.directory.on_node_change(move || told.add([reserved_key()]));
@@ -150,6 +171,7 @@ impl Proxy {
         self.directory.nodes.wait_synced().await;
         changes.add(self.all_services().into_iter().chain([reserved_key()]));
         let mut state = self.initial_state().await;
+        state.frame.is_only_for_dns = is_only_for_dns;
         if let Some(pods) = state.frame.cluster {
             let limiting = flood::run(state.frame.table.clone(), pods);
             tasks::spawn_until("conntrack-limit", shutdown.clone(), limiting);
@@ -244,7 +266,8 @@ impl Proxy {
                     reserved::rules(&self.reserved, addresses, slices.iter().map(AsRef::as_ref));
                 state.table.set(&reserved_key(), rules, &mut change);
             }
-            if key == reserved_key() {
+            let is_ours = !state.frame.is_only_for_dns || (self.dns.is_some() && is_kube_dns(&key));
+            if key == reserved_key() || !is_ours {
                 continue;
             }
             let service = self.directory.services.get(&key);
@@ -287,6 +310,7 @@ impl Proxy {
             own: self.own,
             bridge_is_filtered: kernel::filter_bridges().await,
             dns: self.dns,
+            is_only_for_dns: false,
         }
     }
 }
@@ -368,6 +392,7 @@ pub(crate) fn sample_table() -> String {
         cluster: pods,
         own: pods,
         bridge_is_filtered: true,
+        is_only_for_dns: false,
         dns: Some(DnsServer { service: address, port: 53, address: None, standby: Some(address) }),
     })
 }

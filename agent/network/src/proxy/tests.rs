@@ -49,6 +49,7 @@ fn planned(more: Value, endpoints: &[(u8, &str)]) -> Rules {
 
 fn frame() -> Frame {
     Frame {
+        is_only_for_dns: false,
         table: "t".into(),
         bridge: "kj1".into(),
         tunnel: "kjt1".into(),

@@ -29,6 +29,7 @@ pub(crate) struct Reporter<'a> {
     pub(crate) addons: &'a Addons,
     pub(crate) source: &'a dyn ObjectSource,
     pub(crate) ip: IpAddr,
+    pub(crate) forwards_services: bool,
 }
 
 /// Keeps the add-on pods' status up to date until dropped. `dns` is the DNS server, if it runs.
@@ -46,8 +47,11 @@ pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, dns: Option<
                 resynced_for = pod.uid();
                 proxy.resync.notify_one();
             }
-            let is_ready = is_synced && (is_proxy || dns.is_some());
-            let address = dns.and_then(|it| it.standby).filter(|_| !is_proxy);
+            let is_ready =
+                is_synced && if is_proxy { node.forwards_services } else { dns.is_some() };
+            let address = dns
+                .and_then(|it| it.standby.or(it.address.filter(|_| has_standby_port(&pod))))
+                .filter(|_| !is_proxy);
             if let Err(ApiError::Other(error)) =
                 sync(&node, &pod, is_ready, address, &agent_started).await
             {
@@ -130,6 +134,12 @@ fn drop_former_addresses(status: &mut Value, before: &Value) {
             }
         }
     }
+}
+
+/// Whether the Service would lead to the port at which the node's own address answers.
+fn has_standby_port(pod: &Pod) -> bool {
+    let mut ports = app_containers(pod).iter().flat_map(|it| it.ports.iter().flatten());
+    ports.any(|it| it.container_port == i32::from(kijabi_network::dns::STANDBY_PORT))
 }
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {

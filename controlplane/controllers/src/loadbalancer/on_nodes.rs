@@ -121,7 +121,7 @@ fn addresses(view: &View, service: &Service, nodes: &[&Node], ingress_is_open: b
 }
 
 /// Its ports, each written like `80/TCP`.
-fn ports(service: &Service) -> Vec<String> {
+pub(super) fn ports(service: &Service) -> Vec<String> {
     let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
     ports.map(|it| format!("{}/{}", it.port, it.protocol.as_deref().unwrap_or("TCP"))).collect()
 }

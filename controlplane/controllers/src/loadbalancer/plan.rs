@@ -3,7 +3,7 @@
 //! Owns: MetalLB's rules for that. What a service has stays as long as it is allowed; what another
 //! controller has given it is left alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -13,17 +13,21 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kijabi_client::{ANNOUNCED_BY, Key};
 use kube::core::{Selector, SelectorExt as _};
 
-use super::on_nodes::has_node_addresses;
+use super::on_nodes::{has_node_addresses, ports};
 use super::pool::{IpAddressPool, L2Advertisement};
 
 /// Says on a service from which pool its address is.
 pub(crate) const FROM_POOL: &str = "metallb.io/ip-allocated-from-pool";
 const WANTED_IPS: &str = "metallb.io/loadBalancerIPs";
 pub(super) const WANTED_POOL: &str = "metallb.io/address-pool";
+const SHARING_KEY: &str = "metallb.io/allow-shared-ip";
 /// Keeps a node from being asked by load balancers.
 pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Addresses of one pool that are looked at for a free one.
 const TRIES_MAX: usize = 1 << 16;
+
+/// The services that have each address.
+type Holders<'a> = BTreeMap<Ipv4Addr, Vec<&'a Service>>;
 
 /// What the plan follows from.
 #[derive(Debug, Default)]
@@ -56,16 +60,25 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     let ours: Vec<&Arc<Service>> =
         view.services.iter().filter(|service| is_ours(service)).collect();
     // Whoever has an address is asked before those who want one.
-    let mut taken: BTreeSet<Ipv4Addr> = view.services.iter().flat_map(|it| shown(it)).collect();
-    let (mut kept, mut kept_addresses) = (BTreeMap::new(), BTreeSet::new());
-    for service in &ours {
-        let Some(address) = shown(service).first().copied() else { continue };
-        let allowed = pools.iter().find(|pool| may_have(service, pool, address));
-        if let Some(pool) = allowed.filter(|_| kept_addresses.insert(address)) {
-            kept.insert(Key::of(&***service), (address, pool.clone()));
+    let mut taken = Holders::new();
+    for service in &view.services {
+        for address in shown(service) {
+            taken.entry(address).or_default().push(service);
         }
     }
-    let mut all = Vec::new();
+    let (mut kept, mut keepers) = (BTreeMap::new(), Holders::new());
+    // An address stays with the oldest of those that can no longer share it.
+    let mut by_age = ours.clone();
+    by_age.sort_by_key(|it| it.metadata.creation_timestamp.clone());
+    for service in by_age {
+        let Some(address) = shown(service).first().copied() else { continue };
+        let allowed = pools.iter().find(|pool| may_have(service, pool, address));
+        if let Some(pool) = allowed.filter(|_| is_open(&keepers, address, service)) {
+            keepers.entry(address).or_default().push(service);
+            kept.insert(Key::of(&**service), (address, pool.clone()));
+        }
+    }
+    let (mut all, mut announcers) = (Vec::new(), BTreeMap::new());
     for service in ours {
         let found = match kept.remove(&Key::of(&**service)) {
             Some(kept) => Ok(kept),
@@ -73,12 +86,16 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
         };
         let share = match found {
             Ok((address, pool)) => {
-                taken.insert(address);
-                let node = announcer(view, service, &pool, address);
+                taken.entry(address).or_default().push(service);
+                // One node answers for a shared address.
+                let first = keepers.get(&address).map_or(&**service, |it| it[0]);
+                let node = announcers
+                    .entry(address)
+                    .or_insert_with(|| announcer(view, first, &pool, address));
                 Share {
                     address: Some(address),
                     pool: pool.metadata.name.clone(),
-                    node,
+                    node: node.clone(),
                     problem: None,
                 }
             }
@@ -89,8 +106,30 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     all
 }
 
+/// Whether all others that have the address share it with this service.
+fn is_open(holders: &Holders<'_>, address: Ipv4Addr, service: &Service) -> bool {
+    holders
+        .get(&address)
+        .into_iter()
+        .flatten()
+        .all(|other| std::ptr::eq(*other, service) || can_share(other, service))
+}
+
+/// The same sharing key, no common port, and traffic that the same nodes can take.
+fn can_share(one: &Service, other: &Service) -> bool {
+    let [a, b] = [one, other].map(|it| {
+        let pods = it.spec.as_ref().filter(|_| super::is_local(it)).map(|spec| &spec.selector);
+        (annotation(it, SHARING_KEY).filter(|key| !key.is_empty()), pods)
+    });
+    let used = ports(one);
+    a.0.is_some() && a == b && ports(other).iter().all(|port| !used.contains(port))
+}
+
+/// What a service asks of MetalLB also counts under the former prefix.
 pub(crate) fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
-    service.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+    let all = service.metadata.annotations.as_ref()?;
+    let wish = name.strip_prefix("metallb.io/").filter(|_| name != FROM_POOL);
+    all.get(name).or_else(|| all.get(&format!("metallb.universe.tf/{}", wish?))).map(String::as_str)
 }
 
 /// The addresses that a service shows.
@@ -147,14 +186,14 @@ fn may_have(service: &Service, pool: &IpAddressPool, address: Ipv4Addr) -> bool 
 fn choose(
     service: &Service,
     pools: &[Arc<IpAddressPool>],
-    taken: &BTreeSet<Ipv4Addr>,
+    taken: &Holders<'_>,
 ) -> Result<(Ipv4Addr, Arc<IpAddressPool>), String> {
     if let Some(wanted) = wanted(service) {
         let address: Ipv4Addr =
             wanted.parse().map_err(|_| format!("invalid spec.loadBalancerIP {wanted:?}"))?;
         let pool = pools.iter().find(|pool| may_have(service, pool, address));
         let pool = pool.ok_or_else(|| format!("[{wanted:?}] is not allowed in config"))?;
-        if taken.contains(&address) {
+        if !is_open(taken, address, service) {
             return Err(format!("can't change sharing key for {wanted:?}, address also in use"));
         }
         return Ok((address, pool.clone()));
@@ -170,7 +209,7 @@ fn choose(
             continue;
         }
         let mut all = pool.spec.ranges().into_iter().flatten().take(TRIES_MAX).map(Ipv4Addr::from);
-        let free = all.find(|it| !taken.contains(it) && may_have(service, pool, *it));
+        let free = all.find(|it| is_open(taken, *it, service) && may_have(service, pool, *it));
         if let Some(address) = free {
             return Ok((address, pool.clone()));
         }

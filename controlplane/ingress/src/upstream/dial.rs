@@ -1,0 +1,55 @@
+//! TCP connections to backends. Those to endpoints have the highest TTL, by which the nodes'
+//! NetworkPolicies tell the ingress from what this machine forwards.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpSocket, TcpStream};
+use tower::Service;
+
+use super::Resolver;
+use crate::body::BoxError;
+
+#[derive(Clone, Debug)]
+pub(super) struct Dialer {
+    pub(super) resolver: Resolver,
+    pub(super) connect_timeout: Duration,
+    /// How long a backend may refuse to read.
+    pub(super) stalled: Duration,
+}
+
+impl Dialer {
+    async fn connect(self, target: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
+        let endpoint = target.host().and_then(|host| host.parse::<Ipv4Addr>().ok());
+        let Some(address) = endpoint.zip(target.port_u16()).map(SocketAddr::from) else {
+            let mut tcp = kijabi_net::http::tcp_with(self.resolver, Some(self.connect_timeout));
+            tcp.set_tcp_user_timeout(Some(self.stalled));
+            return Ok(tcp.call(target).await?);
+        };
+        let socket = TcpSocket::new_v4()?;
+        socket.set_nodelay(true)?;
+        socket2::SockRef::from(&socket).set_ttl_v4(255)?;
+        socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(self.stalled))?;
+        Ok(TokioIo::new(
+            tokio::time::timeout(self.connect_timeout, socket.connect(address)).await??,
+        ))
+    }
+}
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<TcpStream>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, target: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(target))
+    }
+}
