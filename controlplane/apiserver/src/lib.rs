@@ -62,4 +62,5 @@ pub mod zpages;
 pub use apiserver::{ApiServer, StartError};
 pub use config::{ClusterDefaults, Config, Ipv4Cidr};
 pub use kijabi_pki as pki;
+pub use outbound::dial::Dialer;
 pub use pki::{Pki, PkiOptions};

@@ -7,8 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_client::transport::tls;
 use kijabi_common::clock;
 use kube::Client;
+use kube::client::retry::RetryPolicy;
+use kube::client::{Body, ConfigExt as _};
 use kube::config::AuthInfo;
 
 use super::settings::Settings;
@@ -30,7 +33,26 @@ pub(crate) fn api_client(
     ca_pem: Option<&str>,
     auth: AuthInfo,
 ) -> anyhow::Result<Client> {
-    Client::try_from(api_config(server, ca_pem, auth)?).context("cannot create an API client")
+    plain_client(&api_config(server, ca_pem, auth)?).context("cannot create an API client")
+}
+
+/// A client over HTTP/1.1 without timeouts of its own. Unlike kube's, it verifies certificates as Go does.
+pub(crate) fn plain_client(config: &kube::Config) -> anyhow::Result<Client> {
+    let identity = tls::identity(&config.auth_info).map_err(anyhow::Error::from_boxed)?;
+    let names = tls::server_names(config).map_err(anyhow::Error::from_boxed)?;
+    let tcp = kijabi_net::http::tcp(config.connect_timeout);
+    let connector =
+        hyper_rustls::HttpsConnector::new(tcp, tls::settings(config, identity)?, false, names);
+    let pool = kijabi_net::http::client().build::<_, Body>(connector);
+    let retry =
+        config.default_retry.then(|| tower::retry::RetryLayer::new(RetryPolicy::server_retry()));
+    let service = tower::ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(retry)
+        .option_layer(config.auth_layer()?)
+        .map_err(tower::BoxError::from)
+        .service(pool);
+    Ok(Client::new(service, config.default_namespace.clone()))
 }
 
 pub(crate) fn api_config(

@@ -176,5 +176,5 @@ async fn is_api_server(server: SocketAddr, ca_pem: &str) -> anyhow::Result<()> {
     let mut config = kube::Config::new(format!("https://{server}").parse()?);
     config.root_cert = Some(pem::certificates(ca_pem)?);
     config.tls_server_name = Some(API_NAME.to_owned());
-    api::is_ready(&Client::try_from(config)?).await
+    api::is_ready(&api::plain_client(&config)?).await
 }

@@ -96,7 +96,7 @@ impl Probe {
         config.connect_timeout = Some(ANSWER_MAX);
         // The next turn asks again.
         config.default_retry = false;
-        let client = Client::try_from(config)?;
+        let client = crate::machine::api::plain_client(&config)?;
         clients.insert(server, client.clone());
         Ok(client)
     }

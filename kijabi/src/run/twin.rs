@@ -67,7 +67,7 @@ async fn check(data: &Path, settings: &Settings, at: SocketAddr) -> anyhow::Resu
     let mut config = api::api_config(at, Some(&ca_pem), AuthInfo::default())?;
     config.tls_server_name = Some(settings.node_name.clone());
     let (client, request) =
-        (Client::try_from(config)?, http::Request::get("/healthz").body(Vec::new().into())?);
+        (api::plain_client(&config)?, http::Request::get("/healthz").body(Vec::new().into())?);
     match timeout(ANSWER_MAX, client.send(request)).await {
         Ok(Ok(_)) => Err(fence::as_copy(data, at)),
         _ => Ok(()),

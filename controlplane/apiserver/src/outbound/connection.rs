@@ -29,6 +29,9 @@ const IDLE_TIME: Duration = Duration::from_secs(90);
 /// After this much silence while a request waits, an HTTP/2 server is asked whether it is there.
 const PING_AFTER: Duration = Duration::from_secs(10);
 
+/// An address of a server, or `None` for whatever its name leads to.
+pub(super) type Route = Option<SocketAddr>;
+
 /// One open connection.
 #[derive(Debug)]
 pub(super) enum Sender {
@@ -82,7 +85,7 @@ fn with_path_only(mut request: Request<RequestBody>) -> Request<RequestBody> {
 
 #[derive(Debug)]
 struct Idle {
-    address: SocketAddr,
+    address: Route,
     sender: Sender,
     since: Instant,
 }
@@ -93,7 +96,7 @@ pub(super) struct Connections(Mutex<Vec<Idle>>);
 
 impl Connections {
     /// One to `address`, if there is any.
-    pub(super) fn take(&self, address: SocketAddr) -> Option<Sender> {
+    pub(super) fn take(&self, address: Route) -> Option<Sender> {
         let now = clock::now();
         let mut all = self.0.lock();
         all.retain(|one| !one.sender.is_closed() && now.duration_since(one.since) < IDLE_TIME);
@@ -107,7 +110,7 @@ impl Connections {
     }
 
     /// Takes one back whose answer was read to its end.
-    pub(super) fn keep(&self, address: SocketAddr, sender: Sender) {
+    pub(super) fn keep(&self, address: Route, sender: Sender) {
         let mut all = self.0.lock();
         let is_there = matches!(sender, Sender::Many(_))
             && all.iter().any(|one| one.address == address && !one.sender.is_closed());
@@ -117,7 +120,7 @@ impl Connections {
     }
 
     /// Lets others use a connection that serves many requests at a time.
-    pub(super) fn share(&self, address: SocketAddr, sender: &Sender) {
+    pub(super) fn share(&self, address: Route, sender: &Sender) {
         if let Sender::Many(sender) = sender {
             self.keep(address, Sender::Many(sender.clone()));
         }
@@ -129,17 +132,37 @@ impl Connections {
     }
 }
 
-/// Opens a connection; one that is to change to another protocol is for a single request.
-pub(super) async fn open(
-    address: SocketAddr,
-    connector: &TlsConnector,
-    name: ServerName<'static>,
-    is_to_change: bool,
-) -> Result<Sender, String> {
+pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream, String> {
     let stream = TcpStream::connect(address)
         .await
         .map_err(|error| format!("dial tcp {address}: {}", refusal(&error)))?;
     let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
+/// Connects to a server outside the cluster.
+pub(super) async fn dial_out(authority: &str, timeout: Duration) -> Result<TcpStream, String> {
+    let target = format!("https://{authority}/")
+        .parse()
+        .map_err(|_| format!("invalid host {authority:?}"))?;
+    super::dial::Dialer(timeout).connect(target).await.map_err(|error| {
+        match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
+            Some(cause) if cause.raw_os_error().is_some() => {
+                format!("dial tcp {authority}: {}", refusal(cause))
+            }
+            Some(cause) => format!("dial tcp {authority}: {cause}"),
+            None => error.to_string(),
+        }
+    })
+}
+
+/// Opens a connection; one that is to change to another protocol is for a single request.
+pub(super) async fn open(
+    stream: TcpStream,
+    connector: &TlsConnector,
+    name: ServerName<'static>,
+    is_to_change: bool,
+) -> Result<Sender, String> {
     let connecting = if is_to_change {
         connector.with_alpn(vec![b"http/1.1".to_vec()]).connect(name, stream)
     } else {
@@ -168,10 +191,7 @@ pub(crate) async fn once(
     address: SocketAddr,
     is_tls: bool,
 ) -> Result<http1::SendRequest<RequestBody>, String> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| format!("dial tcp {address}: {}", refusal(&error)))?;
-    let _ = stream.set_nodelay(true);
+    let stream = dial(address).await?;
     if !is_tls {
         return single(stream).await;
     }

@@ -6,10 +6,10 @@
 
 mod connection;
 mod credentials;
+pub(crate) mod dial;
 mod place;
 pub(crate) mod trust;
 
-use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::body::{self, RequestBody};
 use crate::limits::{OUTBOUND_ANSWER_BYTES_MAX, REDIRECTS_MAX};
 use crate::objects::Objects;
 use crate::pki::KeyCert;
-use connection::{Connections, Sender};
+use connection::{Connections, Route, Sender};
 pub(crate) use connection::{once, text};
 pub(crate) use credentials::Credentials;
 pub(crate) use place::{Place, ready};
@@ -126,11 +126,13 @@ impl Destination {
         let uri = request.uri().clone();
         let mut failure = "no address".to_owned();
         for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
-            if let Some(mut sender) = self.connections.take(address).filter(|_| !is_to_change) {
+            // Extensions and peers are in the cluster, so no proxy applies.
+            let route = Some(address);
+            if let Some(mut sender) = self.connections.take(route).filter(|_| !is_to_change) {
                 let spare = spare(&request);
                 match sender.send(request).await {
                     Ok(response) => {
-                        self.connections.share(address, &sender);
+                        self.connections.share(route, &sender);
                         return Ok(response);
                     }
                     // One that was idle may have been closed just now.
@@ -143,11 +145,11 @@ impl Destination {
                     },
                 }
             }
-            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(address, is_to_change));
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, is_to_change));
             let opened = opened.await;
             match opened.unwrap_or_else(|_| Err(format!("dial tcp {address}: i/o timeout"))) {
                 Ok(mut sender) => {
-                    self.connections.share(address, &sender);
+                    self.connections.share(route, &sender);
                     let response = sender.send(request).await;
                     return response.map_err(|failed| connection::text(&failed.error));
                 }
@@ -237,7 +239,7 @@ impl Destination {
         body: Option<&Bytes>,
     ) -> Result<Reply, String> {
         let mut failure = "no address".to_owned();
-        for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
+        for address in self.routes(objects).await? {
             // One that was idle may have been closed just now: then the request is made anew.
             if let Some(mut sender) = self.connections.take(address)
                 && let Ok(response) = sender.send(self.request(target, body)?).await
@@ -256,10 +258,28 @@ impl Destination {
         Err(failure)
     }
 
-    async fn connect(&self, address: SocketAddr, is_to_change: bool) -> Result<Sender, String> {
+    async fn routes(&self, objects: &dyn Objects) -> Result<Vec<Route>, String> {
+        if matches!(self.place, Place::Host { .. }) {
+            return Ok(vec![None]);
+        }
+        Ok(self
+            .place
+            .addresses(objects)
+            .await?
+            .into_iter()
+            .take(ENDPOINTS_TRIED)
+            .map(Some)
+            .collect())
+    }
+
+    async fn connect(&self, address: Route, is_to_change: bool) -> Result<Sender, String> {
         let connector = self.connector.get_or_init(|| trust::connector(&self.trust));
         let connector = connector.as_ref().map_err(Clone::clone)?;
-        connection::open(address, connector, self.place.server_name()?, is_to_change).await
+        let stream = match address {
+            Some(address) => connection::dial(address).await?,
+            None => connection::dial_out(&self.place.authority(), CONNECT_TIMEOUT).await?,
+        };
+        connection::open(stream, connector, self.place.server_name()?, is_to_change).await
     }
 
     fn request(&self, target: &str, body: Option<&Bytes>) -> Result<Request<RequestBody>, String> {
@@ -285,7 +305,7 @@ impl Destination {
     async fn read(
         &self,
         sender: Sender,
-        address: SocketAddr,
+        address: Route,
         response: http::Response<Incoming>,
     ) -> Result<Reply, String> {
         let (parts, mut body) = response.into_parts();

@@ -8,7 +8,7 @@ use futures::TryFutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector as Connector;
+use kijabi_apiserver::Dialer;
 use kijabi_net::tls::{self, Trust};
 use object_store::client::{
     CryptoProvider, DigestAlgorithm, DigestContext, HmacContext, HttpClient, HttpConnector,
@@ -24,7 +24,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 
 /// A client of the system's authorities and some more.
 #[derive(Clone, Debug)]
-pub(super) struct Https(Client<HttpsConnector<Connector>, HttpRequestBody>);
+pub(super) struct Https(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 // === impl Https ===
 
@@ -33,7 +33,7 @@ impl Https {
     pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
         let more = more.unwrap_or_default().as_bytes();
         let tls = tls::client(Trust::SystemAnd(more), None, &[])?;
-        let connector = HttpsConnector::from((kijabi_net::http::tcp(Some(CONNECT_MAX)), tls));
+        let connector = HttpsConnector::from((Dialer(CONNECT_MAX), tls));
         Ok(Self(kijabi_net::http::client().build(connector)))
     }
 }
@@ -46,7 +46,9 @@ impl HttpConnector for Https {
 
 #[async_trait::async_trait]
 impl HttpService for Https {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let agent = http::HeaderValue::from_static(concat!("kijabi/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(http::header::USER_AGENT).or_insert(agent);
         let sent = self.0.request(request).map_err(|error| {
             let kind =
                 if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };

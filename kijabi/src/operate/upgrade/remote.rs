@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use k8s_openapi::api::core::v1::Node;
-use kube::{Client, ResourceExt as _};
+use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
 
 use crate::machine::{api, layout};
@@ -47,7 +47,7 @@ impl Remote {
         let request = http::Request::builder().method(method).uri(PATH).body(body.into())?;
         let answer = async {
             let (head, body) =
-                Client::try_from(self.config.clone())?.send(request).await?.into_parts();
+                crate::machine::api::plain_client(&self.config)?.send(request).await?.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
             anyhow::Ok((head.status, body.map_err(kube::Error::Service)?.to_bytes()))
         };
