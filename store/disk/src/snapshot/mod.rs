@@ -116,6 +116,18 @@ impl StateHome {
         Ok(received)
     }
 
+    /// Opens a durable copy of a checkpoint, which can be adopted. The checkpoint stays as it is.
+    pub fn stage_copy(&self, checkpoint: &Checkpoint) -> Result<State, StateError> {
+        let staged = self.stage()?;
+        if link_files(&checkpoint.path, &staged).and_then(|()| RealVfs.sync_dir(&self.dir)).is_err()
+        {
+            // This needs no hard links, but ten more syncs.
+            remove(&staged)?;
+            checkpoint.open()?.checkpoint(&staged)?;
+        }
+        State::open(&staged)
+    }
+
     /// Makes a staged, flushed state the current one, atomically.
     pub fn adopt(&self, staged: &State) -> Result<(), StateError> {
         let name = staged.path().file_name().unwrap_or_default().as_encoded_bytes();
@@ -163,6 +175,19 @@ fn current(dir: &Path) -> io::Result<String> {
     }
     check_whole(dir, &current)?;
     Ok(current)
+}
+
+/// Links the files of a closed state that RocksDB replaces rather than changes when it opens it.
+fn link_files(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::create_dir(to)?;
+    for name in RealVfs.list(from)? {
+        let is_log =
+            name.starts_with("LOG") || Path::new(&name).extension() == Some("log".as_ref());
+        if !is_log && name != "LOCK" {
+            std::fs::hard_link(from.join(&name), to.join(&name))?;
+        }
+    }
+    Ok(())
 }
 
 fn has_tables(state: &Path) -> io::Result<bool> {
@@ -276,6 +301,25 @@ mod tests {
             let (_, state) = StateHome::open(dir.path()).unwrap();
             assert!(state.get(Table::Key, &4_u32.to_be_bytes()).unwrap().is_some());
         }
+    }
+
+    #[test]
+    fn a_received_state_and_its_staged_copy_are_independent() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, state) = StateHome::open(dir.path()).unwrap();
+        filled(&state, 20, b"sent");
+        let sent = stream_of(&state);
+        let received = home.receive(&mut &sent[..]).unwrap();
+        let staged = home.stage_copy(&received).unwrap();
+        home.adopt(&staged).unwrap();
+        assert_eq!(stream_of(&staged), sent);
+        filled(&staged, 10, b"later");
+        staged.flush().unwrap();
+        staged.compact_files();
+        assert_eq!(stream_of(&received.read().unwrap()), sent);
+        let later = stream_of(&staged);
+        drop((state, staged, received));
+        assert_eq!(stream_of(&StateHome::open(dir.path()).unwrap().1), later);
     }
 
     #[test]

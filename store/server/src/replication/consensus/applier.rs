@@ -213,9 +213,7 @@ impl Applier {
         let inner = &*self.0;
         let (home, from, settings) = (inner.home.clone(), Arc::clone(snapshot), inner.settings);
         let opened = kijabi_base::tasks::blocking(move || {
-            let staged = home.stage()?;
-            from.open().and_then(|state| state.checkpoint(&staged))?;
-            let state = Arc::new(State::open(&staged)?);
+            let state = Arc::new(home.stage_copy(&from)?);
             let machine = Machine::open(Arc::clone(&state) as _, settings)?;
             Ok::<_, StateError>((state, machine))
         });
