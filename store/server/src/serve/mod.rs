@@ -185,10 +185,15 @@ pub(crate) async fn run(bound: Bound, service: Service, shutdown: Shutdown) {
 
 /// Serves the members that reach this one only through a tunnel, until it stops.
 pub(crate) async fn run_tunnels(peers: PeerPort, service: Service, shutdown: Shutdown) {
-    let service = Arc::new(service);
+    let (service, slots) = (Arc::new(service), Arc::new(Semaphore::new(connections_max())));
     let serve = |stream| {
+        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { return };
         let (service, arrival) = (Arc::clone(&service), Arrival { secure: false });
         let serving = connection::speak(Box::new(stream), arrival, None, service, shutdown.clone());
+        let serving = async move {
+            serving.await;
+            drop(slot);
+        };
         tasks::spawn_until("tunnel", shutdown.clone(), Box::pin(serving));
     };
     tokio::select! {
