@@ -26,6 +26,8 @@ use super::custom::Custom;
 use super::forwarders::Forwarders;
 use super::message::{Request, is_failure};
 
+const UNSUPPORTED: &str = "the built-in DNS server knows only `hosts` with inline entries and \
+    `forward` to addresses; run CoreDNS for the rest. Without effect";
 /// The bits QR and TC in the third byte of a message.
 const TRUNCATED_RESPONSE: u8 = 0x82;
 /// Time for one server.
@@ -96,19 +98,15 @@ impl Upstream {
         );
         let cache = Cache::<ConfigMap>::new(&[]);
         cache.subscribe(move |change| {
- let data = change.new.as_ref().and_then(|it| it.data.as_ref());
- let custom = data.map(|it| Custom::parse(it, self.own.into())).unwrap_or_default();
- if !custom.ignored.is_empty() {
-                let message = format!(
-                    "the built-in DNS server knows only `hosts` with inline entries and `forward` to \
-                     addresses; run CoreDNS for the rest. Without effect: {}",
-                    custom.ignored.join("; ")
-                );
-  events.note(&**change.latest(), EventType::Warning, "Unsupported", "", message);
- }
- *self.custom.lock() = custom;
- *self.answers.lock() = Answers::default();
-});
+            let data = change.new.as_ref().and_then(|it| it.data.as_ref());
+            let custom = data.map(|it| Custom::parse(it, self.own.into())).unwrap_or_default();
+            if !custom.ignored.is_empty() {
+                let message = format!("{UNSUPPORTED}: {}", custom.ignored.join("; "));
+                events.note(&**change.latest(), EventType::Warning, "Unsupported", "", message);
+            }
+            *self.custom.lock() = custom;
+            *self.answers.lock() = Answers::default();
+        });
         let config = watcher::Config::default().fields(super::CUSTOM);
         spawn_watch(
             "dns-custom",

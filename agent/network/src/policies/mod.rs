@@ -122,7 +122,9 @@ impl Isolation {
             let [old, new] = [&change.old, &change.new]
                 .map(|it| it.as_ref().map(|node| node.ingress_sources()).unwrap_or_default());
             if old != new {
-                this.ingress.lock().insert(Key::of(&**change.latest()), new);
+                let mut all = this.ingress.lock();
+                all.insert(Key::of(&**change.latest()), new);
+                all.retain(|_, sources| !sources.is_empty());
                 this.wake.notify_one();
             }
         });

@@ -171,8 +171,8 @@ impl Drivers {
             let driver = plugins.remove(&path).and_then(|plugin| plugin.driver);
             if !self.dra.unregister(&path)
                 && let Some(name) = driver
- // In a rolling update its successor may have registered by another socket.
- && !plugins.values().any(|other| other.driver.as_ref() == Some(&name))
+                // In a rolling update its successor may have registered by another socket.
+                && !plugins.values().any(|other| other.driver.as_ref() == Some(&name))
             {
                 tracing::info!(driver = name, "CSI driver deregistered");
                 is_changed |= self.known.write().remove(&name).is_some();

@@ -47,7 +47,8 @@ impl Release<'_> {
         for name in self.chart.followed_secrets() {
             let secret =
                 self.api.get(&api::path("v1", "secrets", self.chart.namespace(), name)).await?;
-            secrets.push(secret.ok_or_else(|| format!("the Secret {name} of valuesSecrets does not exist"))?["data"].take());
+            let missing = || format!("the Secret {name} of valuesSecrets does not exist");
+            secrets.push(secret.ok_or_else(missing)?["data"].take());
         }
         self.run(&self.chart.job(self.around, &secrets)).await
     }
