@@ -50,13 +50,17 @@ class Servers(contextlib.ExitStack):
         self.callback(stop, process)
         return process
 
-    def store(self, members=1, tls=False, program=("kijabi", "store")):
+    def store(self, members=1, tls=False, program=("kijabi", "store"), peer_tls=False):
         """Starts a store and returns the processes of its members by client URL."""
-        peers = {f"m{port}": f"http://127.0.0.1:{port}" for port in (free_port() for _ in range(members))}
+        host = f"{'https' if peer_tls else 'http'}://127.0.0.1"
+        peers = {f"m{port}": f"{host}:{port}" for port in (free_port() for _ in range(members))}
         shared = ["--log-level=error", "--initial-cluster=" + ",".join(map("=".join, peers.items()))]
         if tls:
             shared += [f"--cert-file={self.cert}", f"--key-file={self.key}"]
             shared += [f"--trusted-ca-file={self.ca}", "--client-cert-auth"]
+        if peer_tls:
+            shared += [f"--peer-cert-file={self.cert}", f"--peer-key-file={self.key}"]
+            shared += [f"--peer-trusted-ca-file={self.ca}", "--peer-client-cert-auth"]
         processes = {}
         for name, peer in peers.items():
             url = f"{'https' if tls else 'http'}://127.0.0.1:{free_port()}"

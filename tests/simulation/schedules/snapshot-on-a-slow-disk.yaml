@@ -1,0 +1,13 @@
+# A member starts and needs a snapshot while all syncs take 700 ms.
+members: 3
+snapshot_count: 30
+steps:
+  - find_leader
+  - wait: 15000
+  - cut_power: 1
+  - wait: 15000
+  - disk: [1, {slow: 700}]
+  - disk: [0, {slow: 700}]
+  - disk: [2, {slow: 700}]
+  - start: 1
+  - hold: 1000
