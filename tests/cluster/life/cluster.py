@@ -72,6 +72,9 @@ class Cluster:
 
     def join(self, machine, as_master):
         """Pastes the line that another machine prints."""
+        if machine not in self.machines:
+            # Of two addresses, a new node takes the primary one.
+            machine.address = re.search(r"inet ([\d.]+)", machine.run("ip -4 address show eth0"))[1]
         helper = self.rng.choice([it for it in self.working(self.masters) if it is not machine])
         printed = eventually(lambda: helper.run(JOIN_MASTER if as_master else JOIN_WORKER))
         self.type(machine, machine.setup_command(re.search("^kijabi join .*", printed, re.M)[0]))
