@@ -76,7 +76,7 @@ pub(crate) fn make_shared(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     let directory = directory.canonicalize()?;
     let table = std::fs::read("/proc/self/mountinfo")?;
-    let (point, is_shared) = String::from_utf8_lossy(&table)
+    let (_, is_shared) = String::from_utf8_lossy(&table)
         .lines()
         .filter_map(|line| {
             let mut fields = line.split(' ').take_while(|it| *it != "-");
@@ -86,13 +86,14 @@ pub(crate) fn make_shared(directory: &Path) -> io::Result<()> {
         // Of several mounts at one point, this is the last.
         .max_by_key(|(point, _)| point.len())
         .unwrap_or_default();
-    if is_shared {
-        return Ok(());
-    }
-    if directory != Path::new(&point) {
+    let share =
+        || mount_change(&directory, MountPropagationFlags::SHARED | MountPropagationFlags::REC);
+    // It fails for what is no mount point.
+    if !is_shared && share().is_err() {
         mount_bind_recursive(&directory, &directory)?;
+        share()?;
     }
-    Ok(mount_change(&directory, MountPropagationFlags::SHARED | MountPropagationFlags::REC)?)
+    Ok(())
 }
 
 #[cfg(test)]
