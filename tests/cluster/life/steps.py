@@ -4,6 +4,7 @@ import filecmp
 import shutil
 
 from harness import ApiError, eventually
+from harness.machines import SUBNET
 
 from . import checks, verdicts
 from .load import PATH, TIMEOUTS
@@ -181,10 +182,13 @@ def rolling_restart(cluster, program=None):
 
 def isolate(cluster, machine, incoming, outgoing):
     """Drops the machine's packets to and from other machines. The load still reaches it."""
-    others = "{ " + ", ".join(it.address for it in cluster.machines if it is not machine) + " }"
+    others = f"{SUBNET}.2-{SUBNET}.254"
     rules = [
-        f"chain {hook} {{ type filter hook {hook} priority -500; ip {side} {others} {which} drop; }};"
-        for hook, side, which in (("input", "saddr", incoming), ("output", "daddr", outgoing))
+        f"chain {hook} {{ type filter hook {hook} priority -500; {side} {others} {which} drop; }};"
+        for hook, side, which in (
+            ("input", "iif eth0 ip saddr", incoming),
+            ("output", "oif eth0 ip daddr", outgoing),
+        )
         if which is not None
     ]
     machine.run(f"nft 'table inet partition {{ {' '.join(rules)} }}'")
