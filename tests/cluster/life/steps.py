@@ -6,7 +6,7 @@ import shutil
 from harness import ApiError, eventually
 from harness.machines import SUBNET
 
-from . import checks, verdicts
+from . import belongings, checks, verdicts
 from .load import PATH, TIMEOUTS
 
 MASTERS_MAX, WORKERS_MAX = 5, 3
@@ -259,5 +259,6 @@ def dead_webhook(cluster):
     blackout(cluster)
     checks.until(cluster, all_are_back)
     checks.until(cluster, writes_fail)
+    checks.until(cluster, belongings.one_has_the_address)
     command = verdicts.diagnoses(cluster.masters[0], "kubectl delete .*")
     cluster.masters[0].run(f"KUBECONFIG=$KIJABI_DATA/admin.conf {command}")

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::{Attributes, ObjectAt, Objects, Operation};
 use crate::status::{ApiError, GroupResource};
+use crate::user::MASTERS;
 
 /// One rule.
 #[derive(Clone, Debug)]
@@ -216,6 +217,9 @@ impl Matching {
 
     /// The form in which the object is wanted, if a rule takes the request at all.
     pub fn form(&self, question: &Question<'_>) -> Option<Form> {
+        if holds_floating_address(question.attributes) {
+            return None;
+        }
         let Attributes { operation, kind, subresource, name, .. } = question.attributes;
         let takes = |rule: &Rule, kind: &Kind| {
             rule.takes(*operation, kind, subresource)
@@ -250,6 +254,14 @@ impl Matching {
         }
         Ok(self.namespaces.matches_object(&*question.namespace(object).await?))
     }
+}
+
+/// A webhook or policy that refused this Lease would take away the address at which it can be deleted.
+// Differs from Kubernetes: there no Lease is exempt.
+fn holds_floating_address(request: &Attributes<'_>) -> bool {
+    (request.name, request.namespace) == ("kijabi-floating-address", "kube-system")
+        && (request.kind.group, request.kind.plural) == ("coordination.k8s.io", "leases")
+        && request.user.is_in(MASTERS)
 }
 
 #[cfg(test)]
