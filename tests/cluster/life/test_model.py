@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from life import checks, long, model
+from life import checks, long, model, steps
 
 
 @pytest.mark.timeout(900)
@@ -25,6 +25,13 @@ def test_two_hundred_seeds_draw_every_step(monkeypatch, older, missing):
     monkeypatch.setenv(model.OLDER, older)
     drawn = [model.draw(seed) for seed in range(200)]
     assert {name for names in drawn for name in names} == set(model.STEPS) - missing
+
+
+@long
+def test_the_doctor_names_a_master_that_cannot_connect_to_others(cluster):
+    cluster.found()
+    steps.need(cluster, masters=3)
+    steps.isolate(cluster, cluster.masters[-1], None, f"tcp dport {steps.PORTS}")
 
 
 @long

@@ -1,8 +1,11 @@
 //! Checks that read the cluster's objects.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
 };
@@ -16,10 +19,14 @@ use kube::{Api, Client, ResourceExt as _};
 use super::vantage::Vantage;
 use super::{host, verdict};
 use crate::machine::api;
+use crate::machine::servers::Servers;
+use crate::machine::settings::Settings;
 
 /// Nodes and pods that are looked at in a large cluster.
 const NODES_MAX: u32 = 100;
 const PODS_MAX: u32 = 500;
+/// How long a node may take to answer through an API server.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Nodes stamp their Leases with their own clocks, every 10 s.
 const LEASE_AGE_SECONDS: std::ops::RangeInclusive<i64> = -2..=20;
 
@@ -55,16 +62,45 @@ pub(super) async fn pod_network(
     verdict(&failed.collect::<Vec<_>>(), well)
 }
 
-/// The path of `kubectl logs` and `exec`.
-pub(super) async fn node_agents(client: &Client) -> anyhow::Result<String> {
+/// The path of `kubectl logs` and `exec`, from each API server.
+pub(super) async fn node_agents(
+    client: &Client,
+    data: &Path,
+    settings: &Settings,
+) -> anyhow::Result<String> {
     let nodes = ready_nodes(client).await?;
+    let own = SocketAddr::new(settings.node_ip, settings.plane()?.bind_port);
+    let servers = Servers::new(data, Some(own), &settings.node_name).known(&settings.api_servers);
+    let failed =
+        try_join_all(servers.iter().map(|server| unreached(data, *server, &nodes))).await?;
+    verdict(&failed.concat(), format!("each API server reaches {} nodes", nodes.len()))
+}
+
+/// A line for each node that an API server does not reach.
+async fn unreached(
+    data: &Path,
+    server: SocketAddr,
+    nodes: &[String],
+) -> anyhow::Result<Vec<String>> {
+    let client = &api::client_via(data, server).await?;
+    let failure = |path: String| async move {
+        let answer = client.request_text(http::Request::get(path).body(Vec::new()).ok()?);
+        match tokio::time::timeout(ANSWER_MAX, answer).await {
+            Ok(answer) => answer.err().map(|error| error.to_string()),
+            Err(_) => Some("no answer in time".to_owned()),
+        }
+    };
+    if let Some(why) = failure("/version".to_owned()).await {
+        return Ok(vec![format!("cannot ask the API server {server}: {why}")]);
+    }
     let asked = nodes.iter().map(|node| async move {
-        let request = http::Request::get(format!("/api/v1/nodes/{node}/proxy/healthz"));
-        let error = client.request_text(request.body(Vec::new()).ok()?).await.err()?;
-        Some(format!("logs and exec fail on {node}; is its port 10250 open? {error}"))
+        let why = failure(format!("/api/v1/nodes/{node}/proxy/healthz")).await?;
+        Some(format!(
+            "logs and exec fail on {node}; is its port 10250 open to {}? {why}",
+            server.ip()
+        ))
     });
-    let failed: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
-    verdict(&failed, format!("the API server reaches {} nodes", nodes.len()))
+    Ok(join_all(asked).await.into_iter().flatten().collect())
 }
 
 pub(super) async fn clocks(client: &Client) -> anyhow::Result<String> {

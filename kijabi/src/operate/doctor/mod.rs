@@ -102,7 +102,7 @@ async fn check_all(
         passed.extend([
             run("pod network", cluster::pod_network(client, (&from, own), started)).await,
             run("disk", host::disk(data)).await,
-            run("node agents", cluster::node_agents(client)).await,
+            run("node agents", cluster::node_agents(client, data, settings)).await,
             run("clocks", cluster::clocks(client)).await,
             run("webhooks", cluster::webhooks(client)).await,
             run("api services", cluster::api_services(client)).await,
