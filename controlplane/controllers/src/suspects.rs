@@ -18,7 +18,7 @@ pub fn is_suspected(node: &Node) -> bool {
     node.spec.iter().flat_map(|spec| spec.taints.iter().flatten()).any(|taint| taint.key == TAINT)
 }
 
-/// Queues the Services with a pod on a node that gets or loses the taint.
+/// Queues the Services with a pod on a node that comes, goes, or gets or loses the taint.
 pub(crate) fn wake(
     nodes: &Cache<Node>,
     pods: Arc<Cache<PodView>>,
@@ -26,8 +26,7 @@ pub(crate) fn wake(
     queue: Arc<WorkQueue<Key>>,
 ) {
     nodes.subscribe(move |change| {
-        let [was, is] =
-            [&change.old, &change.new].map(|it| it.as_deref().is_some_and(is_suspected));
+        let [was, is] = [&change.old, &change.new].map(|it| it.as_deref().is_none_or(is_suspected));
         if was != is {
             let pods = pods.indexed("node", &Key::of(change.latest().as_ref()).name);
             for service in pods.iter().flat_map(|pod| service::selecting(&services, pod)) {
@@ -37,10 +36,13 @@ pub(crate) fn wake(
     });
 }
 
-/// Shows a Service's pods on suspected nodes as not ready, where others can take their traffic.
+/// Shows a Service's pods on suspected nodes as not ready, where others can take their traffic. A deleted
+/// Node counts, too: its pods stay ready until they are collected.
 pub(crate) fn discount(service: &Service, pods: &mut [Arc<PodView>], nodes: &Cache<Node>) {
-    let is_suspect =
-        |pod: &PodView| nodes.get(&Key::new("", node_of(pod))).is_some_and(|it| is_suspected(&it));
+    let is_suspect = |pod: &PodView| {
+        let node = node_of(pod);
+        !node.is_empty() && nodes.get(&Key::new("", node)).is_none_or(|it| is_suspected(&it))
+    };
     let serves = |pod: &&Arc<PodView>| {
         is_ready(pod)
             && pod.metadata.deletion_timestamp.is_none()

@@ -36,6 +36,12 @@ def test_services_avoid_a_dead_worker_but_keep_their_last_endpoints(cluster):
     worker.power_on()
     eventually(lambda: endpoints(cluster, "both") == [master.name, worker.name])
 
+    worker.power_off()
+    cluster.api.nodes.delete(worker.name)
+    # Not by the collection of its pods, which would leave no address that is not ready.
+    cluster.api.endpoints.wait("both", lambda it: it["subsets"][0]["notReadyAddresses"])
+    eventually(lambda: endpoints(cluster, "both") == [master.name])
+
 
 @long
 @pytest.mark.timeout(900)
