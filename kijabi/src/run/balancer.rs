@@ -132,6 +132,18 @@ impl Balancer {
         self.address
     }
 
+    /// The server that clients are passed on to.
+    pub(super) fn in_use(&self) -> Option<SocketAddr> {
+        self.choice.borrow().server()
+    }
+
+    /// Resolves when one of these servers is in use.
+    pub(super) async fn uses_one_of(&self, servers: Vec<SocketAddr>) {
+        let is_one = |now: &Choice| now.server().is_some_and(|used| servers.contains(&used));
+        // It cannot fail: this is a sender.
+        let _ = self.choice.subscribe().wait_for(is_one).await;
+    }
+
     /// Takes a new list of servers, in the order of preference; an empty one is not believed.
     pub(crate) fn set_servers(&self, servers: Vec<SocketAddr>) {
         if servers.is_empty() {

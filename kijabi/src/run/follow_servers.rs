@@ -19,14 +19,28 @@ impl Servers {
         // Its waits after an outage are short: the one server that is known may soon be replaced.
         let only = Config::default().fields("metadata.name=kubernetes");
         let mut changes = kijabi_client::watch::events("api-servers", slices, only);
+        // After a restore the slice can name only dead servers. So the one in use stays in the file,
+        // for the next start, until a listed one has taken its place.
+        let (mut listed, mut unlisted) = (Vec::new(), None::<SocketAddr>);
         loop {
             let change = tokio::select! {
                 () = shutdown.wait() => return,
                 change = changes.next() => change,
+                () = balancer.uses_one_of(self.in_order(listed.clone())), if unlisted.is_some() => {
+                    unlisted = None;
+                    self.take(&listed, &balancer);
+                    continue;
+                }
             };
             match change {
-                Some(Event::InitApply(Ok(slice)) | Event::Apply(Ok(slice))) => {
-                    self.take(&addresses(&slice), &balancer);
+                Some(Event::InitApply(Ok(slice)) | Event::Apply(Ok(slice)))
+                    if !addresses(&slice).is_empty() =>
+                {
+                    listed = addresses(&slice);
+                    let known = self.in_order(listed.clone());
+                    unlisted = balancer.in_use().filter(|used| !known.contains(used));
+                    self.save(&[&listed[..], unlisted.as_slice()].concat());
+                    balancer.set_servers(known);
                 }
                 // A cluster always has API servers: one of them is answering.
                 Some(_) => {}
@@ -40,10 +54,14 @@ impl Servers {
         if found.is_empty() {
             return;
         }
+        self.save(found);
+        balancer.set_servers(self.in_order(found.to_vec()));
+    }
+
+    fn save(&self, found: &[SocketAddr]) {
         let text = serde_json::to_vec(found).expect("addresses are texts");
         if let Err(error) = write_private(&self.file, &text) {
             tracing::warn!(%error, "cannot save the API servers' addresses");
         }
-        balancer.set_servers(self.in_order(found.to_vec()));
     }
 }

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from harness import eventually
 from life import checks, long, model, steps
 
 
@@ -32,6 +33,20 @@ def test_the_doctor_names_a_master_that_cannot_connect_to_others(cluster):
     cluster.found()
     steps.need(cluster, masters=3)
     steps.isolate(cluster, cluster.masters[-1], None, f"tcp dport {steps.PORTS}")
+
+
+@long
+def test_a_worker_keeps_its_api_server_when_only_dead_ones_are_listed(cluster, master):
+    def saved_after_a_stale_list():
+        cluster.client().endpointslices.patch("kubernetes", {"endpoints": [{"addresses": [dead]}]})
+        assert dead in (text := worker.file("api-servers.json").read_text())
+        return text
+
+    cluster.join(worker := cluster.new_machine(), as_master=False)
+    dead = cluster.lan.new_address()
+    assert master.address in eventually(saved_after_a_stale_list)
+    worker.restart()
+    eventually(lambda: worker.run("kijabi status"), pause=1)
 
 
 @long
