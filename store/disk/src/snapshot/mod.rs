@@ -119,8 +119,10 @@ impl StateHome {
     /// Opens a durable copy of a checkpoint, which can be adopted. The checkpoint stays as it is.
     pub fn stage_copy(&self, checkpoint: &Checkpoint) -> Result<State, StateError> {
         let staged = self.stage()?;
-        if link_files(&checkpoint.path, &staged).and_then(|()| RealVfs.sync_dir(&self.dir)).is_err()
-        {
+        if link_files(&checkpoint.path, &staged).is_ok() {
+            let synced = RealVfs.sync_dir(&self.dir);
+            synced.map_err(|error| StateError(format!("{}: {error}", self.dir.display())))?;
+        } else {
             // This needs no hard links, but ten more syncs.
             remove(&staged)?;
             checkpoint.open()?.checkpoint(&staged)?;
@@ -320,6 +322,20 @@ mod tests {
         let later = stream_of(&staged);
         drop((state, staged, received));
         assert_eq!(stream_of(&StateHome::open(dir.path()).unwrap().1), later);
+    }
+
+    #[test]
+    fn a_checkpoint_whose_files_cannot_be_linked_is_copied() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, state) = StateHome::open(dir.path()).unwrap();
+        filled(&state, 20, b"sent");
+        let sent = stream_of(&state);
+        let received = home.receive(&mut &sent[..]).unwrap();
+        // No file system links a directory.
+        std::fs::create_dir(received.path().join("directory")).unwrap();
+        let staged = home.stage_copy(&received).unwrap();
+        drop(received);
+        assert_eq!(stream_of(&staged), sent);
     }
 
     #[test]
