@@ -30,6 +30,7 @@ macro_rules! intercept {
 }
 
 mod files;
+mod hash_tables;
 mod memory;
 mod sockets;
 mod threads;

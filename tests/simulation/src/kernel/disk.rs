@@ -1,5 +1,6 @@
 //! Each machine's disk: how long a sync takes, and whether it hangs or fails.
 
+use std::hash::Hasher as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -84,6 +85,9 @@ pub fn sync(descriptor: i32) -> Outcome<()> {
     pass(&path, |machine| machine.faults.disk == Fault::Hung || machine.disk.syncs_left == Some(0));
     with(|kernel| {
         let Some(machine) = kernel.owner(&path) else { return Ok(()) };
+        if path.extension().is_some_and(|it| it == "sst") {
+            kernel.trace.write_u64(link.metadata().expect(WORKS).len());
+        }
         let machine = &mut kernel.machines[machine];
         let succeeds = machine.faults.disk != Fault::Full;
         machine.disk.syncs_left = machine.disk.syncs_left.map(|left| left - 1);

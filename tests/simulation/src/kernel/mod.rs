@@ -32,7 +32,7 @@ pub type Outcome<T> = Result<T, i32>;
 
 pub struct Kernel {
     pub now: u64,
-    /// A hash of all that was sent, and when.
+    /// A hash of all that was sent, and when, and of the sizes of RocksDB's tables.
     pub trace: DefaultHasher,
     /// One for each member, and last the clients'.
     pub machines: Vec<Machine>,
