@@ -1,5 +1,6 @@
 //! TLS configurations of clients and servers, from PEM.
 
+mod ecdsa;
 mod trust;
 mod verify;
 
@@ -7,7 +8,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
@@ -80,7 +81,7 @@ impl Identity {
 
 /// The cryptography of all TLS connections.
 pub fn provider() -> CryptoProvider {
-    ring::default_provider()
+    ecdsa::provider()
 }
 
 /// Reads a PEM file.

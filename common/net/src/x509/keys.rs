@@ -2,7 +2,7 @@
 //!
 //! Owns: the reasons why one cannot. A newcomer's trap: ring makes signatures with RSA keys of 4096
 //! bits at most, but checks those of larger ones.
-// Differs from etcd: RSA keys below 2048 bits and the curve P-521 are refused, at the start.
+// Differs from etcd: RSA keys below 2048 bits are refused, at the start.
 
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
@@ -13,9 +13,9 @@ const RSA_BITS_MAX: usize = 8192;
 const ED25519: &str = "1.3.101.112";
 const P256: &str = "1.2.840.10045.3.1.7";
 const P384: &str = "1.3.132.0.34";
+const P521: &str = "1.3.132.0.35";
 /// Curves by the names that people know.
-const OTHER_CURVES: &[(&str, &str)] =
-    &[("1.3.132.0.35", "P-521"), ("1.3.132.0.33", "P-224"), ("1.3.132.0.10", "secp256k1")];
+const OTHER_CURVES: &[(&str, &str)] = &[("1.3.132.0.33", "P-224"), ("1.3.132.0.10", "secp256k1")];
 
 /// Why a key cannot be used, if it cannot.
 pub fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
@@ -32,12 +32,12 @@ pub fn objection(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
         Ok(PublicKey::EC(_)) => {
             let curve = key.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
             let curve = curve.map(|curve| curve.to_id_string()).unwrap_or_default();
-            if curve == P256 || curve == P384 {
+            if [P256, P384, P521].contains(&curve.as_str()) {
                 return None;
             }
             let known = OTHER_CURVES.iter().find(|(id, _)| *id == curve);
             let name = known.map_or(curve.as_str(), |(_, name)| name);
-            Some(format!("a key on the curve {name} cannot be used; P-256 and P-384 can"))
+            Some(format!("a key on the curve {name} cannot be used; P-256, P-384 and P-521 can"))
         }
         _ if key.algorithm.algorithm.to_id_string() == ED25519 => None,
         _ => Some("a key of this kind cannot be used; RSA, ECDSA and Ed25519 can".into()),

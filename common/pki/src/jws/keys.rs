@@ -3,6 +3,8 @@
 //! Owns: algorithms, and reading keys from PEM. Must not know: what is signed. A newcomer's trap:
 //! a public key alone checks tokens but signs none.
 
+use p521::ecdsa::signature::{Signer as _, Verifier as _};
+use p521::pkcs8::DecodePrivateKey as _;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair};
@@ -36,6 +38,8 @@ enum KeyType {
         &'static signature::EcdsaSigningAlgorithm,
         &'static signature::EcdsaVerificationAlgorithm,
     ),
+    /// ring has no such curve.
+    P521,
     Ed,
 }
 
@@ -47,8 +51,7 @@ pub struct Algorithm {
 }
 
 /// By their names in a token's header.
-// Differs from etcd: ES512 is not there; ring has no such curve.
-static ALGORITHMS: [Algorithm; 12] = [
+static ALGORITHMS: [Algorithm; 13] = [
     Algorithm { name: "HS256", kind: KeyType::Hmac(hmac::HMAC_SHA256) },
     Algorithm { name: "HS384", kind: KeyType::Hmac(hmac::HMAC_SHA384) },
     Algorithm { name: "HS512", kind: KeyType::Hmac(hmac::HMAC_SHA512) },
@@ -90,6 +93,7 @@ static ALGORITHMS: [Algorithm; 12] = [
             &signature::ECDSA_P384_SHA384_FIXED,
         ),
     },
+    Algorithm { name: "ES512", kind: KeyType::P521 },
     Algorithm { name: "EdDSA", kind: KeyType::Ed },
 ];
 
@@ -116,6 +120,7 @@ impl std::fmt::Debug for Algorithm {
 enum Private {
     Rsa(RsaKeyPair, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
+    P521(p521::ecdsa::SigningKey),
     Ed(Ed25519KeyPair),
 }
 
@@ -196,6 +201,11 @@ impl Keys {
             }
             KeyType::Rsa(_, verification) => verification,
             KeyType::Ecdsa(_, verification) => verification,
+            KeyType::P521 => {
+                let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(&self.public);
+                let signature = p521::ecdsa::Signature::from_slice(signature);
+                return key.and_then(|key| key.verify(message, &signature?)).is_ok();
+            }
             KeyType::Ed => &signature::ED25519,
         };
         let key = signature::UnparsedPublicKey::new(algorithm, &self.public);
@@ -208,6 +218,7 @@ impl Private {
         match self {
             Self::Rsa(pair, _) => pair.public().as_ref().to_vec(),
             Self::Ecdsa(pair) => pair.public_key().as_ref().to_vec(),
+            Self::P521(key) => key.verifying_key().to_sec1_point(false).as_bytes().to_vec(),
             Self::Ed(pair) => pair.public_key().as_ref().to_vec(),
         }
     }
@@ -221,6 +232,10 @@ impl Private {
                 Some(signature)
             }
             Self::Ecdsa(pair) => Some(pair.sign(&random, message).ok()?.as_ref().to_vec()),
+            Self::P521(key) => {
+                let signature: p521::ecdsa::Signature = key.try_sign(message).ok()?;
+                Some(signature.to_vec())
+            }
             Self::Ed(pair) => Some(pair.sign(message).as_ref().to_vec()),
         }
     }
@@ -253,6 +268,12 @@ fn read_private(kind: KeyType, pem: &[u8]) -> Result<Private, KeyError> {
         (KeyType::Ecdsa(algorithm, _), PrivateKeyDer::Pkcs8(_)) => ecdsa(algorithm, bytes),
         (KeyType::Ecdsa(algorithm, _), PrivateKeyDer::Sec1(_)) => {
             ecdsa(algorithm, &sec1_to_pkcs8(algorithm, bytes))
+        }
+        (KeyType::P521, _) => {
+            let key = p521::SecretKey::from_pkcs8_der(bytes).ok();
+            let key = key.or_else(|| p521::SecretKey::from_sec1_der(bytes).ok());
+            let key = key.ok_or_else(|| bad("private key: it is not on the curve P-521".into()))?;
+            Ok(Private::P521(key.into()))
         }
         // openssl leaves the public part out, which the checked form insists on.
         (KeyType::Ed, PrivateKeyDer::Pkcs8(_)) => {
@@ -344,6 +365,8 @@ mod tests {
             ("ES256", "ecparam -name prime256v1 -genkey -noout", pkey),
             ("ES256", "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256", pkey),
             ("ES384", "ecparam -name secp384r1 -genkey -noout", pkey),
+            ("ES512", "ecparam -name secp521r1 -genkey -noout", pkey),
+            ("ES512", "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521", pkey),
             ("EdDSA", "genpkey -algorithm ed25519", pkey),
             (
                 "ES256",
@@ -382,6 +405,6 @@ mod tests {
         let es = Algorithm::named("ES256").unwrap();
         assert!(text(Keys::new(es, None, Some(&first))).contains("private key"));
         assert!(text(Keys::new(ed, None, Some(b"junk"))).contains("PEM"));
-        assert!(Algorithm::named("none").is_err() && Algorithm::named("ES512").is_err());
+        assert!(Algorithm::named("none").is_err());
     }
 }

@@ -176,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn watches_share_connections_and_never_block_a_request() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = kijabi_net::tls::provider().install_default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let accepted = Arc::new(AtomicUsize::new(0));

@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::config::{TlsFiles, TlsLimits, TlsVersion, suites};
@@ -172,9 +172,9 @@ fn settings(what: &'static str, why: &dyn std::fmt::Display) -> TlsError {
     TlsError::Settings { what, why: why.to_string() }
 }
 
-/// ring, with the suites that the settings leave.
+/// The provider, with the suites that the settings leave.
 fn provider(limits: &TlsLimits) -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
+    let mut provider = kijabi_net::tls::provider();
     if !limits.cipher_suites.is_empty() {
         let names: Vec<&str> = limits.cipher_suites.iter().map(|name| suites::full(name)).collect();
         provider.cipher_suites.retain(|suite| match suite {

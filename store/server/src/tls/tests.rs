@@ -168,8 +168,9 @@ const TABLE: &[(&str, bool, bool)] = &[
     ("too-far-below", false, false),
     ("below-one-for-code", false, false),
     ("sha-1", false, false),
-    // etcd takes it; ring knows no such signatures.
-    ("ecdsa-sha-512", false, false),
+    ("ecdsa-sha-512", true, true),
+    ("p521", true, true),
+    ("of-p521", true, true),
 ];
 
 fn make_all(folder: &mut Folder) {
@@ -184,6 +185,11 @@ fn make_all(folder: &mut Folder) {
     f.openssl_signed("rsa", "rsa:2048", "-extfile names");
     f.openssl_signed("sha-1", "rsa:2048", "-sha1 -extfile names");
     f.openssl_signed("ecdsa-sha-512", "rsa:2048", "-sha512 -extfile names");
+    f.openssl_own(
+        "p521",
+        "-newkey ec -pkeyopt ec_paramgen_curve:P-521 -addext subjectAltName=IP:127.0.0.1",
+    );
+    f.openssl_signed("of-p521", "rsa:2048", "-extfile names -CA p521.crt -CAkey p521.key");
     f.make("authority", "ca", authority);
     f.make("authority-for-servers", "ca", |params| {
         authority(params);
@@ -268,6 +274,7 @@ fn make_chains(f: &mut Folder) {
         "no-signer.crt",
         "pinned.crt",
         "own.crt",
+        "p521.crt",
         "pinned-of-stranger.crt",
         "own-without-names.crt",
     ];
@@ -315,12 +322,12 @@ fn what_cannot_be_used_is_said_at_the_start() {
     let folder = Folder::new();
     for (name, key) in [
         ("weak", "rsa:1024"),
-        ("p521", "ec -pkeyopt ec_paramgen_curve:P-521"),
+        ("p224", "ec -pkeyopt ec_paramgen_curve:P-224"),
         ("good", "rsa:2048"),
     ] {
         folder.openssl_own(name, &format!("-newkey {key}"));
     }
-    folder.join(&["weak.crt", "p521.crt"], "unusable");
+    folder.join(&["weak.crt", "p224.crt"], "unusable");
     folder.join(&["weak.crt", "good.crt"], "mixed");
     let start = |files: &TlsFiles| {
         let (limits, nowhere) = (TlsLimits::default(), Path::new("/nonexistent"));
@@ -329,12 +336,12 @@ fn what_cannot_be_used_is_said_at_the_start() {
     };
     let path = |name: &str| folder.file(name).display().to_string();
     let weak = "an RSA key of 1024 bits is too weak to be used; the minimum is 2048 bits";
-    let curve = "a key on the curve P-521 cannot be used; P-256 and P-384 can";
+    let curve = "a key on the curve P-224 cannot be used; P-256, P-384 and P-521 can";
     assert_eq!(start(&folder.member("weak", None)), format!("{}: {weak}", path("weak.crt")));
-    assert_eq!(start(&folder.member("p521", None)), format!("{}: {curve}", path("p521.crt")));
+    assert_eq!(start(&folder.member("p224", None)), format!("{}: {curve}", path("p224.crt")));
     assert_eq!(
         start(&folder.member("good", Some("unusable"))),
-        format!("{}: CA \"CN=weak\": {weak}; CA \"CN=p521\": {curve}", path("unusable"))
+        format!("{}: CA \"CN=weak\": {weak}; CA \"CN=p224\": {curve}", path("unusable"))
     );
     assert_eq!(start(&folder.member("good", Some("mixed"))), "");
     let mut other = folder.member("good", None);
