@@ -2,11 +2,13 @@
 
 import base64
 import json
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from apiserver.oidc import provider
+from apiserver.oidc import RotatingProvider, provider
 from apiserver.support import account, deployment, named, refused, token
 from harness import Kubectl, eventually, pod
 from harness.lab import hollow_cluster
@@ -85,6 +87,22 @@ def test_kubectl_auth_reconcile_and_impersonation(bare):
     kubectl("auth reconcile -f -", json.dumps(role))
     assert {"pods", "secrets"} <= set(kubectl(f"auth can-i --list {who}").split())
     assert "Forbidden" in kubectl.run(f"get configmaps {who}").stderr
+
+
+def test_a_new_key_of_the_issuer_counts_at_once_and_unknown_ones_cause_few_fetches(servers):
+    sso = RotatingProvider(servers)
+    flags = [f"--oidc-issuer-url={sso.issuer}", f"--oidc-ca-file={servers.ca}", "--oidc-client-id=k8s"]
+    api = servers.apiserver(*flags, "--oidc-signing-algs=ES512")
+
+    def status(token):
+        return api.as_user(token).request("GET", "/api", False).status_code
+
+    eventually(lambda: status(sso.token()) == 200)
+    assert [status(sso.token()) for _ in range(2)] == [200, 200]
+    before, began = sso.fetches, time.monotonic()
+    with ThreadPoolExecutor(20) as pool:
+        assert set(pool.map(status, [sso.token(publish=False) for _ in range(20)])) == {401}
+    assert sso.fetches - before <= 1 + time.monotonic() - began
 
 
 def test_oidc_with_structured_configuration(servers):

@@ -14,8 +14,8 @@ use crate::configuration::{self, BadConfiguration, bad};
 use crate::objects::Objects;
 
 /// Ways in which tokens of a configuration file may be signed.
-const ALGORITHMS: [&str; 8] =
-    ["ES256", "ES384", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
+const ALGORITHMS: [&str; 9] =
+    ["ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
 
 /// The settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

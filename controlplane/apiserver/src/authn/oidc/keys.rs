@@ -19,8 +19,10 @@ use crate::outbound::Destination;
 use crate::pki::jws::{self, Algorithm, Token};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait between two tries to read the keys.
+/// The wait after a fetch that has failed. Tokens of unknown keys are refused meanwhile.
 const PAUSE: Duration = Duration::from_secs(10);
+/// The least time between two fetches. Tokens of unknown keys wait for the next one.
+const SPACING: Duration = Duration::from_secs(1);
 /// Keys of one issuer.
 const KEYS_MAX: usize = 100;
 
@@ -31,7 +33,13 @@ pub(crate) struct Keys {
     authority: String,
     objects: Arc<dyn Objects>,
     known: RwLock<Arc<Vec<Key>>>,
-    read: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    read: Arc<tokio::sync::Mutex<Option<Fetch>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Fetch {
+    began: Instant,
+    has_failed: bool,
 }
 
 /// A public key.
@@ -101,16 +109,22 @@ impl Keys {
     }
 
     async fn refresh(self: &Arc<Self>) -> Result<(), String> {
+        let asked = clock::now();
         let mut read = self.read.clone().lock_owned().await;
-        if read.is_some_and(|at| clock::now().duration_since(at) < PAUSE) {
-            return Ok(());
+        if let Some(Fetch { began, has_failed }) = *read {
+            let since = clock::now().duration_since(began);
+            if began > asked || (has_failed && asked.saturating_duration_since(began) < PAUSE) {
+                return Ok(());
+            }
+            tokio::time::sleep(SPACING.saturating_sub(since)).await;
         }
-        *read = Some(clock::now());
-        // It goes on if this client leaves: no other may cause a fetch during the pause.
+        // It goes on if this client leaves, so that the others need not begin again.
         let keys = self.clone();
         let fetching = tasks::detach("issuer-keys-fetch", async move {
-            let _turn = read;
-            keys.fetch().await
+            let began = clock::now();
+            let fetched = keys.fetch().await;
+            *read = Some(Fetch { began, has_failed: fetched.is_err() });
+            fetched
         });
         fetching.await.map_err(|error| error.to_string())?
     }
@@ -166,8 +180,10 @@ impl Public {
         let keys = match self {
             Self::Rsa { n, e } => jws::Keys::rsa(algorithm, n, e),
             Self::Curve(curve, point) => {
-                let fits =
-                    matches!((curve.as_str(), name), ("P-256", "ES256") | ("P-384", "ES384"));
+                let fits = matches!(
+                    (curve.as_str(), name),
+                    ("P-256", "ES256") | ("P-384", "ES384") | ("P-521", "ES512")
+                );
                 jws::Keys::public(algorithm, point).filter(|_| fits)
             }
         };
