@@ -148,7 +148,7 @@ impl ApiServer {
         let filters = Arc::new(filters(&config, &backend, &bootstrap, &served, &shutdown)?);
         let owner = backend.registry.owner();
         owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
-        backend.aggregation.run(&loopback, published(&config, certificates), &shutdown);
+        backend.aggregation.run_with(&loopback, published(&config, certificates), &shutdown);
         backend.start_controllers(&loopback, &shutdown);
         let start = move |stop| bootstrap.clone().run_with(has_history, stop);
         let bootstrapping = owner.spawn("bootstrap", &shutdown, start);
@@ -284,7 +284,8 @@ impl Backend {
         bearers.prepare(registry.owner(), shutdown);
         let bearers = Arc::new(bearers);
         let proxies = settings.request_headers.clone();
-        let nodes = Nodes::new(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
+        let nodes =
+            Nodes::with_trust(registry.clone(), &certificates.nodes, config.allow_loopback_nodes)?;
         let usage = Usage::new(registry.clone(), nodes.clone());
         let local_nodes = usage.local_nodes();
         let resources = Arc::new(Handlers::with_identities(
@@ -376,7 +377,7 @@ fn published(config: &Config, certificates: Certificates) -> Published {
     let proxy_names = if config.tls.proxy_client.is_some() || config.tls.is_pki_temporary {
         config.authentication.request_headers.allowed_names.clone()
     } else {
-        vec!["front-proxy-client".to_owned()]
+        vec![crate::aggregation::PROXY_NAME.to_owned()]
     };
     Published { client_ca, proxy_ca, proxy_names }
 }

@@ -23,6 +23,7 @@ use tokio_rustls::TlsConnector;
 use crate::body::{self, RequestBody};
 use crate::objects::{ObjectAt, Objects};
 use crate::outbound::trust::{Trust, client_config};
+use crate::pki::Pki;
 use crate::status::{ApiError, GroupResource};
 use crate::tls::TlsError;
 
@@ -64,8 +65,22 @@ impl std::fmt::Debug for Nodes {
 }
 
 impl Nodes {
-    /// Those of the nodes in `objects`, reached as `trust` says.
-    pub(crate) fn new(
+    /// Those of the nodes in `objects`, reached with the cluster's own CA and client certificate.
+    pub fn new(
+        objects: Arc<dyn Objects>,
+        pki: &Pki,
+        allow_loopback: bool,
+    ) -> Result<Self, TlsError> {
+        let trust = Trust {
+            authorities: pki.ca_pem().into(),
+            takes_any: false,
+            identity: Some(pki.kubelet_client().clone()),
+        };
+        Self::with_trust(objects, &trust, allow_loopback)
+    }
+
+    /// The same, reached as `trust` says.
+    pub(crate) fn with_trust(
         objects: Arc<dyn Objects>,
         trust: &Trust,
         allow_loopback: bool,

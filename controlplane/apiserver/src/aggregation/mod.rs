@@ -28,13 +28,15 @@ use crate::exchange::{self, ApiRequest, Response};
 use crate::forward;
 use crate::loopback::Loopback;
 use crate::outbound::Destination;
-use crate::pki::KeyCert;
+use crate::pki::{FrontProxy, KeyCert};
 use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::user::{MASTERS, User};
 
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 pub(crate) const PLURAL: &str = "apiservices";
+/// The common name of the proxy client certificate that the cluster issues.
+pub(crate) const PROXY_NAME: &str = "front-proxy-client";
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 // Differs from Kubernetes: OpenAPI v2 does not describe extensions.
 /// As whom this server asks by itself.
@@ -128,7 +130,23 @@ impl Aggregation {
     }
 
     /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
-    pub(crate) fn run(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
+    pub fn run(
+        &self,
+        client: &Loopback,
+        front_proxy: &FrontProxy,
+        ca_pem: &str,
+        shutdown: &Shutdown,
+    ) {
+        let published = Published {
+            client_ca: ca_pem.to_owned(),
+            proxy_ca: front_proxy.ca_pem.clone(),
+            proxy_names: vec![PROXY_NAME.to_owned()],
+        };
+        self.run_with(client, published, shutdown);
+    }
+
+    /// The same with other CAs and names than the cluster's own.
+    pub(crate) fn run_with(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
         let owner = self.0.registry.owner();
         let (this, own) = (self.clone(), client.clone());
         owner.spawn_until("api-registration", shutdown, move || {
