@@ -69,7 +69,10 @@ pub async fn run_with_add_ons(
         None => None,
     };
     let runtime = runtime(&config, &paths).await?;
-    let host = Arc::new(Host { add_ons, ..host(&config, &paths, runtime.as_ref()).await? });
+    let has_slices = runtime.has_systemd_cgroups().await?;
+    let runtime: Arc<dyn Runtime> = Arc::new(runtime);
+    let host =
+        Arc::new(Host { add_ons, has_slices, ..host(&config, &paths, runtime.as_ref()).await? });
     let facts = facts(&config, &host, runtime.version().await?, server.as_ref());
     let directory = Directory::new();
     let source = Arc::new(Kube::new(config.client.clone(), directory.services.clone()));
@@ -264,7 +267,11 @@ fn shared(
             storage_bytes: host.allocatable_storage(),
             cluster_dns: config.cluster_dns.clone(),
             cluster_domain: config.cluster_domain.clone(),
-            cgroup: paths.cgroup(),
+            cgroup: if host.has_slices {
+                crate::cgroup_names::as_slice(&paths.cgroup())
+            } else {
+                paths.cgroup()
+            },
         },
         volumes: Some(Volumes::new(paths, &facts.name, config.kubelet_dir.clone())),
         pulls: Semaphore::new(PULLS_MAX),
@@ -296,7 +303,7 @@ async fn watch_runtime(paths: Paths, shutdown: Shutdown) {
     }
 }
 
-async fn runtime(config: &Config, paths: &Paths) -> Result<Arc<dyn Runtime>, Error> {
+async fn runtime(config: &Config, paths: &Paths) -> Result<Cri, Error> {
     let socket = socket_path(config.runtime_endpoint.as_ref().unwrap_or(&paths.socket));
     let runtime = Cri::connect(&socket);
     if config.runtime_endpoint.is_some() {
@@ -314,5 +321,5 @@ async fn runtime(config: &Config, paths: &Paths) -> Result<Arc<dyn Runtime>, Err
     }
     preload::preload(&paths.data, &socket).await;
     crate::pod_logs::VAR_LOG.adopt(&paths.logs, &runtime).await;
-    Ok(Arc::new(runtime))
+    Ok(runtime)
 }

@@ -8,6 +8,7 @@
 pub mod api;
 mod blocking;
 mod capabilities;
+mod cgroup_names;
 mod cgroups;
 mod cloud;
 mod command;

@@ -66,7 +66,7 @@ pub(crate) fn qos_class(pod: &Pod) -> &'static str {
 pub(crate) fn cgroup(node: &str, pod: &Pod) -> String {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     match qos_class(pod) {
-        "Guaranteed" => format!("{node}/pod{uid}"),
-        class => format!("{node}/{}/pod{uid}", class.to_lowercase()),
+        "Guaranteed" => crate::cgroup_names::of_pod(node, "", uid),
+        class => crate::cgroup_names::of_pod(node, &class.to_lowercase(), uid),
     }
 }

@@ -10,10 +10,10 @@ use futures::StreamExt as _;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 use super::{Paths, running, stop};
-use crate::Error;
 use crate::mounts::{mounts_below, unmount_below};
 use crate::pod_dirs;
 use crate::runtime::{Runtime as _, cri::Cri};
+use crate::{Error, cgroup_names};
 
 /// Sandboxes stopped at the same time.
 const STOPS_MAX: usize = 16;
@@ -70,6 +70,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
         remove_host_port_chains("ip6tables").await;
     }
     remove_cgroups(&paths.cgroup());
+    remove_cgroups(&cgroup_names::as_slice(&paths.cgroup()));
     for entry in std::fs::read_dir(&paths.logs).into_iter().flatten().flatten() {
         crate::pod_logs::VAR_LOG.remove(&entry.path());
     }
@@ -156,8 +157,8 @@ fn kill_leftovers(paths: &Paths) {
                 .is_some_and(|n| n.starts_with(b"containerd-shim"))
         }) && args.any(|arg| arg == socket);
         let group = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
-        let ours = format!(":{}/", paths.cgroup());
-        if shim || group.lines().any(|line| line.contains(&ours)) {
+        let ours = [paths.cgroup(), cgroup_names::as_slice(&paths.cgroup())];
+        if shim || ours.iter().any(|ours| group.contains(&format!(":{ours}/"))) {
             let _ = rustix::process::pidfd_send_signal(&process, Signal::KILL);
         }
     }
@@ -231,6 +232,11 @@ fn split_quoted(line: &str) -> Vec<String> {
 pub(crate) fn remove_cgroups(group: &str) {
     let root = Path::new("/sys/fs/cgroup");
     let group = group.trim_start_matches('/');
+    let exists =
+        || [root.join(group), root.join("memory").join(group)].iter().any(|it| it.exists());
+    if let Some(unit) = cgroup_names::unit(group).filter(|_| exists()) {
+        crate::cgroups::slices::stop(unit);
+    }
     remove_cgroup(&root.join(group));
     for hierarchy in std::fs::read_dir(root).into_iter().flatten().flatten() {
         remove_cgroup(&hierarchy.path().join(group));

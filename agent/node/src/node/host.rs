@@ -37,6 +37,8 @@ pub struct Host {
     /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.
     pub(crate) kubelet_dir: PathBuf,
     pub(crate) cgroups: Cgroups,
+    /// Whether the runtime has the systemd cgroup driver.
+    pub(crate) has_slices: bool,
     pub(crate) devices: Arc<Devices>,
     pub(crate) image_mounter: Mounter,
     pub(crate) pulls: crate::image::access::Pulls,

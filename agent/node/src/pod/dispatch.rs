@@ -302,7 +302,8 @@ impl Dispatch {
         ] {
             let limits =
                 Limits { cpu_shares: resources::shares(cpu), memory_bytes, ..Limits::default() };
-            if let Err(error) = host.cgroups.apply(&format!("{}/{class}", node.cgroup), &limits) {
+            let group = crate::cgroup_names::child(&node.cgroup, class);
+            if let Err(error) = host.cgroups.apply(&group, &limits) {
                 tracing::warn!(error, "cannot update a QoS cgroup");
             }
         }

@@ -191,8 +191,10 @@ impl Worker {
         let groups: Vec<String> = match pod.spec {
             Some(_) => vec![resources::cgroup(&self.shared.node.cgroup, pod)],
             // A pod known from the runtime only: its class is unknown.
-            None => ["", "/burstable", "/besteffort"]
-                .map(|class| format!("{}{class}/pod{}", self.shared.node.cgroup, self.uid))
+            None => ["", "burstable", "besteffort"]
+                .map(|class| {
+                    crate::cgroup_names::of_pod(&self.shared.node.cgroup, class, &self.uid)
+                })
                 .to_vec(),
         };
         let removed = kijabi_common::tasks::blocking(move || {

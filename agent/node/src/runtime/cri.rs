@@ -75,6 +75,23 @@ impl Cri {
         Ok(places.find_map(|it| name(&it.mountpoint)))
     }
 
+    /// Whether the runtime has the systemd cgroup driver.
+    pub(crate) async fn has_systemd_cgroups(&self) -> Result<bool> {
+        let mut client = self.runtime.clone();
+        let asked = client.runtime_config(v1::RuntimeConfigRequest {});
+        match call("runtime_config", RUNTIME_CALL_MAX, asked).await {
+            Ok(v1::RuntimeConfigResponse { linux: Some(linux) }) => {
+                return Ok(linux.cgroup_driver() == v1::CgroupDriver::Systemd);
+            }
+            // containerd 1 tells it only with its configuration.
+            Ok(_) | Err(RuntimeError::Refused { code: "Unimplemented", .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let request = v1::StatusRequest { verbose: true };
+        let answer = call("status", RUNTIME_CALL_MAX, client.status(request)).await?;
+        Ok(answer.info.get("config").is_some_and(|config| uses_systemd_cgroups(config)))
+    }
+
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
         let mut client = self.runtime.clone();
@@ -152,7 +169,7 @@ fn go_code(code: tonic::Code) -> &'static str {
     }
 }
 
-/// Whether containerd's default handler would refuse the agent's cgroup paths.
+/// Whether containerd's default handler has the systemd cgroup driver.
 fn uses_systemd_cgroups(config: &str) -> bool {
     let config: serde_json::Value = serde_json::from_str(config).unwrap_or_default();
     let name = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
@@ -178,14 +195,9 @@ impl Runtime for Cri {
 
     async fn health(&self) -> Result<Health> {
         let mut client = self.runtime.clone();
-        let request = v1::StatusRequest { verbose: true };
+        let request = v1::StatusRequest { verbose: false };
         let answer = call("status", Duration::from_secs(10), client.status(request)).await?;
-        let mut health = convert::health(&answer.status.unwrap_or_default());
-        if answer.info.get("config").is_some_and(|config| uses_systemd_cgroups(config)) {
-            let text = "the systemd cgroup driver is not supported: set SystemdCgroup = false";
-            health.runtime.get_or_insert_with(|| text.to_owned());
-        }
-        Ok(health)
+        Ok(convert::health(&answer.status.unwrap_or_default()))
     }
 
     async fn features(&self) -> Result<Features> {

@@ -36,12 +36,13 @@ pub(super) fn pods(shared: &Shared) -> Response<Body> {
 /// The settings in effect, in the shape of a `KubeletConfiguration`.
 pub(super) fn configuration(shared: &Shared) -> Response<Body> {
     let mut config = json!(shared.host.settings);
+    let has_slices = crate::cgroup_names::unit(&shared.node.cgroup).is_some();
     for (field, value) in [
         ("apiVersion", json!("kubelet.config.k8s.io/v1beta1")),
         ("kind", json!("KubeletConfiguration")),
         ("authentication", json!({"anonymous": {"enabled": false}, "webhook": {"enabled": true}})),
         ("authorization", json!({"mode": "Webhook"})),
-        ("cgroupDriver", json!("cgroupfs")),
+        ("cgroupDriver", json!(if has_slices { "systemd" } else { "cgroupfs" })),
         ("cgroupsPerQOS", json!(true)),
         ("clusterDNS", json!(shared.node.cluster_dns)),
         ("clusterDomain", json!(shared.node.cluster_domain)),

@@ -202,7 +202,6 @@ fn named(uid: &str, group: String, record: &PodRecord) -> PodSample {
     let sandboxes = record.observed.sandboxes.iter().filter(|it| it.ready);
     let sandboxes = sandboxes.map(|it| ContainerSample {
         id: it.id.clone(),
-        group: format!("{group}/{}", it.id),
         created_at: it.created_at,
         ..ContainerSample::default()
     });
@@ -211,9 +210,8 @@ fn named(uid: &str, group: String, record: &PodRecord) -> PodSample {
         name: it.name.clone(),
         id: it.id.clone(),
         image: it.image.clone(),
-        group: format!("{group}/{}", it.id),
         created_at: it.created_at,
-        counted: Counted::default(),
+        ..ContainerSample::default()
     });
     let containers: Vec<_> = sandboxes.chain(containers).collect();
     PodSample {
@@ -258,9 +256,11 @@ fn count(groups: &Groups, mut pods: Vec<PodSample>, before: Option<&Sample>) -> 
     };
     for pod in &mut pods {
         pod.containers.retain_mut(|it| {
-            let usage = groups.usage(&it.group);
-            it.counted = with_rate(&it.group, it.created_at, usage.unwrap_or_default());
-            usage.is_some()
+            let mut places = crate::cgroup_names::of_container(&pod.group, &it.id).into_iter();
+            let found = places.find_map(|group| Some((groups.usage(&group)?, group)));
+            let Some((usage, group)) = found else { return false };
+            (it.counted, it.group) = (with_rate(&group, it.created_at, usage), group);
+            true
         });
         let usage = groups.usage(&pod.group).unwrap_or_default();
         pod.counted = with_rate(&pod.group, pod.created_at, usage);

@@ -3,12 +3,15 @@
 //! Each controller is located on its own, which covers cgroup v1, v2 and hybrid machines. A
 //! controller that the kernel does not offer is skipped.
 
+pub(crate) mod slices;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The CFS period, in microseconds.
 pub(crate) const CPU_PERIOD_MICROS: i64 = 100_000;
+const MOVE_ROUNDS_MAX: usize = 10;
 
 /// The limits of one cgroup; `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,7 +72,10 @@ impl Cgroups {
         let Some(any) = self.0.get("cpu").or(self.0.values().next()) else { return Ok(()) };
         let exists = any.root.join(group.trim_start_matches('/')).is_dir();
         let began = kijabi_common::clock::now();
-        let written = self.write(group, limits);
+        let unit = crate::cgroup_names::unit(group);
+        let known = unit.map_or(Ok(()), |unit| slices::apply(unit, limits, any.is_v2));
+        // Also for a slice: systemd starts it a little later, and knows nothing of huge pages.
+        let written = known.and_then(|()| self.write(group, limits));
         crate::metrics::cgroup_written(if exists { "update" } else { "create" }, began.elapsed());
         written
     }
@@ -101,6 +107,9 @@ pub fn missing_controllers(mount: &Path) -> Vec<&'static str> {
 impl Hierarchy {
     fn create(&self, controller: &str, group: &str) -> io::Result<PathBuf> {
         let mut directory = self.root.clone();
+        if self.is_v2 {
+            self.empty_root()?;
+        }
         for name in group.split('/').filter(|name| !name.is_empty()) {
             if self.is_v2 {
                 std::fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"))?;
@@ -110,6 +119,35 @@ impl Hierarchy {
         }
         Ok(directory)
     }
+
+    /// Only the machine's root cgroup may have both processes and children with controllers. In a
+    /// container the root is an ordinary one, so its processes move to a child.
+    fn empty_root(&self) -> io::Result<()> {
+        // The machine's root lacks this file.
+        if !self.root.join("cgroup.type").exists() {
+            return Ok(());
+        }
+        let (leaf, list) = (self.root.join("init"), "cgroup.procs");
+        // A process may have a child before it is moved.
+        for _ in 0..MOVE_ROUNDS_MAX {
+            let processes = std::fs::read_to_string(self.root.join(list))?;
+            if processes.is_empty() {
+                break;
+            }
+            std::fs::create_dir_all(&leaf)?;
+            // 0 stands for a process of another PID namespace.
+            for process in processes.lines().filter(|it| *it != "0") {
+                // It may have ended. If it stays, enabling a controller fails.
+                let _ = std::fs::write(leaf.join(list), process);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Shares of cgroup v1 on the scale of v2.
+fn cpu_weight(shares: i64) -> i64 {
+    1 + (shares - 2) * 9_999 / 262_142
 }
 
 /// The interface files of one controller and their values.
@@ -120,7 +158,7 @@ fn files(controller: &str, is_v2: bool, limits: &Limits) -> Vec<(String, String)
     let shares = limits.cpu_shares.max(2);
     match controller {
         "cpu" if is_v2 => vec![
-            ("cpu.weight".into(), (1 + (shares - 2) * 9_999 / 262_142).to_string()),
+            ("cpu.weight".into(), cpu_weight(shares).to_string()),
             ("cpu.max".into(), format!("{} {CPU_PERIOD_MICROS}", text(limits.cpu_quota))),
         ],
         "cpu" => vec![
