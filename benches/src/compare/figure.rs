@@ -1,7 +1,4 @@
-//! The figures that are taken from a run, and what they must come to.
-//!
-//! Owns: units, and judging. Must not know: which load it is. A newcomer's trap: most bounds are
-//! ratios ours ÷ etcd's; a few are absolute, because a pause hurts however long etcd's is.
+//! The figures that are taken from a run, and their units.
 
 use crate::load::report::Report;
 
@@ -85,11 +82,6 @@ impl Figure {
         }
     }
 
-    /// Whether more is better.
-    pub(super) fn more_is_better(self) -> bool {
-        matches!(self, Self::PerSecond | Self::Events)
-    }
-
     pub(super) fn of(self, value: &Value) -> Option<f64> {
         let report = match (self, value) {
             (Self::Seconds, Value::Seconds(seconds)) => return Some(*seconds),
@@ -115,94 +107,20 @@ impl Figure {
     }
 }
 
-/// What a figure must or should be.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Bound {
-    /// Ours ÷ etcd's.
-    Ratio(f64),
-    /// Ours alone.
-    Ours(f64),
-}
-
-/// One figure of a load in the table, with its bounds.
+/// One figure of a load in the table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) figure: Figure,
-    pub(super) must: Option<Bound>,
-    pub(super) goal: Option<Bound>,
+    /// Whether the summary at the top of the report has it.
+    pub(super) is_main: bool,
 }
 
 impl Row {
-    /// With bounds on the ratio.
-    pub(super) fn ratio(figure: Figure, must: f64, goal: f64) -> Self {
-        Self { figure, must: Some(Bound::Ratio(must)), goal: Some(Bound::Ratio(goal)) }
+    pub(super) fn main(figure: Figure) -> Self {
+        Self { figure, is_main: true }
     }
 
-    /// With a bound on our figure.
-    pub(super) fn ours(figure: Figure, must: f64) -> Self {
-        Self { figure, must: Some(Bound::Ours(must)), goal: None }
-    }
-
-    /// Without bounds.
     pub(super) fn shown(figure: Figure) -> Self {
-        Self { figure, must: None, goal: None }
-    }
-
-    /// A bound in words.
-    pub(super) fn words(&self, bound: Option<Bound>) -> String {
-        let sign = if self.figure.more_is_better() { "≥" } else { "≤" };
-        match bound {
-            None => String::new(),
-            Some(Bound::Ratio(ratio)) => format!("{sign} {ratio}×"),
-            Some(Bound::Ours(value)) => format!("{sign} {value} {}", self.figure.unit()),
-        }
-    }
-
-    /// `goal`, `ok`, `missed`, or nothing if there is no bound.
-    pub(super) fn verdict(&self, ratio: Option<f64>, ours: Option<f64>) -> &'static str {
-        let reached = |bound: Bound| {
-            let (value, bound) = match bound {
-                Bound::Ratio(bound) => (ratio, bound),
-                Bound::Ours(bound) => (ours, bound),
-            };
-            let more = self.figure.more_is_better();
-            value.is_some_and(|value| if more { value >= bound } else { value <= bound })
-        };
-        let has = |bound: Bound| match bound {
-            Bound::Ratio(_) => ratio.is_some(),
-            Bound::Ours(_) => ours.is_some(),
-        };
-        match (self.must, self.goal) {
-            (must, Some(goal)) if reached(goal) && must.is_none_or(reached) => "goal",
-            (Some(must), _) if reached(must) => "ok",
-            (Some(must), _) if has(must) => "missed",
-            (None, Some(goal)) if has(goal) => "not yet",
-            _ => "",
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_row_is_judged_by_its_own_kind_of_bound() {
-        let row = Row::ratio(Figure::PerSecond, 2.0, 3.0);
-        assert_eq!(row.verdict(Some(3.1), None), "goal");
-        assert_eq!(row.verdict(Some(2.1), None), "ok");
-        assert_eq!(row.verdict(Some(1.9), None), "missed");
-        assert_eq!(row.verdict(None, Some(9.0)), "");
-        let row = Row::ours(Figure::Max, 50.0);
-        assert_eq!(row.verdict(Some(9.0), Some(49.0)), "ok");
-        assert_eq!(row.verdict(Some(0.1), Some(51.0)), "missed");
-        assert_eq!(row.words(row.must), "≤ 50 ms max");
-        let row = Row {
-            figure: Figure::Each,
-            must: Some(Bound::Ratio(0.6)),
-            goal: Some(Bound::Ours(12.0)),
-        };
-        assert_eq!(row.verdict(Some(0.5), Some(13.0)), "ok");
-        assert_eq!(row.verdict(Some(0.5), Some(11.0)), "goal");
+        Self { figure, is_main: false }
     }
 }

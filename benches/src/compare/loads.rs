@@ -1,13 +1,13 @@
-//! Which loads are compared, and what each must come to.
+//! Which loads are compared.
 //!
-//! Owns: the rows of the table with their bounds. Must not know: how a load is made; it is named
+//! Owns: the rows of the table. Must not know: how a load is made; it is named
 //! by its command line, so that each row can be run alone. A newcomer's trap: loads of one group
 //! share a server and its data, in order; groups start both servers anew, one after the other.
 
 use anyhow::Context as _;
 use clap::Parser;
 
-use super::figure::{Bound, Figure, Row};
+use super::figure::{Figure, Row};
 use super::{Compare, Storage};
 use crate::load::args::Bench;
 
@@ -64,8 +64,8 @@ pub(super) fn plan(storage: Storage, members: usize, args: &Compare) -> Vec<Grou
     };
     match (storage, members) {
         (Storage::Tmpfs, 1) => {
-            add(false, puts(storage, members, &[1, 8, 64, 256, 1_000]));
-            add(false, puts(storage, members, &[8_000]));
+            add(false, puts(&[1, 8, 64, 256, 1_000]));
+            add(false, puts(&[8_000]));
             add(false, others());
             add(false, reads(1_000));
             for prev_kv in [false, true] {
@@ -76,18 +76,18 @@ pub(super) fn plan(storage: Storage, members: usize, args: &Compare) -> Vec<Grou
             add(true, value_sizes());
         }
         (Storage::Disk, 1) => {
-            add(false, puts(storage, members, &[1, 64, 1_000]));
-            add(false, puts(storage, members, &[8_000]));
+            add(false, puts(&[1, 64, 1_000]));
+            add(false, puts(&[8_000]));
             add(true, large(args.store_gib));
         }
         (Storage::Tmpfs, 3) => {
-            add(false, puts(storage, members, &[1, 64, 1_000]));
-            add(false, puts(storage, members, &[8_000]));
+            add(false, puts(&[1, 64, 1_000]));
+            add(false, puts(&[8_000]));
             add(false, reads(1_000).into_iter().take(2).collect());
             add(false, vec![leader_loss()]);
         }
-        (Storage::Disk, 3) => add(false, puts(storage, members, &[1, 1_000])),
-        _ => add(true, puts(storage, members, &[64, 1_000])),
+        (Storage::Disk, 3) => add(false, puts(&[1, 1_000])),
+        _ => add(true, puts(&[64, 1_000])),
     }
     if members == 1 {
         groups.push(Group { loads: at_peak(), once: false, paced: true });
@@ -125,23 +125,12 @@ pub(super) fn plan(storage: Storage, members: usize, args: &Compare) -> Vec<Grou
     groups
 }
 
-fn puts(storage: Storage, members: usize, all: &[usize]) -> Vec<Load> {
+fn puts(all: &[usize]) -> Vec<Load> {
     let put = |clients: &usize| {
         let clients = *clients;
-        let per_second = Figure::PerSecond;
-        let throughput = match (clients, storage, members) {
-            (1, Storage::Disk, _) => Row::ratio(per_second, 0.95, 1.05),
-            (1, Storage::Tmpfs, 1) => Row::ratio(per_second, 1.3, 2.0),
-            (1_000, Storage::Tmpfs, 1) => Row::ratio(per_second, 2.0, 3.0),
-            (1_000, Storage::Tmpfs, 3) => Row::ratio(per_second, 1.8, 2.5),
-            (1_000, Storage::Disk, 1) => Row::ratio(per_second, 1.5, 2.5),
-            (8_000, _, _) => Row::ratio(per_second, 3.0, 8.0),
-            _ => Row::shown(per_second),
-        };
-        let cpu = match clients {
-            1_000 => Row::ratio(Figure::CpuMicros, 0.5, 0.35),
-            _ => Row::shown(Figure::CpuMicros),
-        };
+        let is_main = matches!(clients, 1 | 1_000 | 8_000);
+        let throughput = Row { figure: Figure::PerSecond, is_main };
+        let cpu = Row { figure: Figure::CpuMicros, is_main: clients == 1_000 };
         let rows = vec![throughput, cpu, Row::shown(Figure::P99)];
         let line = format!("put --clients={clients} --conns={}", clients.min(100));
         Load::new(format!("put, {clients} clients"), line, rows).at("put", clients as f64)
@@ -168,22 +157,21 @@ fn others() -> Vec<Load> {
 
 fn reads(clients: usize) -> Vec<Load> {
     let get = format!("range --clients={clients} --conns=100");
-    let cpu = Row::ratio(Figure::CpuMicros, 0.5, 0.35);
-    let rows =
-        |must, goal| vec![Row::ratio(Figure::PerSecond, must, goal), cpu, Row::shown(Figure::P99)];
+    let cpu = Row::main(Figure::CpuMicros);
+    let rows = || vec![Row::main(Figure::PerSecond), cpu, Row::shown(Figure::P99)];
     let shown = || vec![Row::shown(Figure::PerSecond), Row::shown(Figure::CpuMicros)];
     let page = "range --read=page --limit=500 --val-size=1024 --clients=64 --conns=20";
     vec![
-        Load::new(format!("get, {clients} clients"), get.clone(), rows(1.8, 2.5)),
+        Load::new(format!("get, {clients} clients"), get.clone(), rows()),
         Load::new(
             format!("serializable get, {clients} clients"),
             format!("{get} --serializable --filled"),
-            rows(2.0, 2.5),
+            rows(),
         ),
         Load::new(
             "range of 500 x 1 KB",
             page,
-            vec![Row::ratio(Figure::PerSecond, 2.0, 3.0), Row::shown(Figure::CpuMicros)],
+            vec![Row::main(Figure::PerSecond), Row::shown(Figure::CpuMicros)],
         ),
         Load::new(
             "list of 10,000 x 1 KB at once",
@@ -200,12 +188,11 @@ fn reads(clients: usize) -> Vec<Load> {
 
 fn fan_out(prev_kv: bool) -> Vec<Load> {
     let (name, flag) = if prev_kv { (" with prev_kv", " --prev-kv") } else { ("", "") };
-    let (must, goal) = if prev_kv { (5.0, 12.0) } else { (3.0, 6.0) };
     let series = if prev_kv { "fan-out with prev_kv" } else { "fan-out" };
     let fan = |watchers: u32| {
         let line = format!("watch-fanout --clients=1 --conns=100 --watchers={watchers}{flag}");
         let rows = if watchers == 1_000 {
-            vec![Row::ratio(Figure::Events, must, goal), Row::shown(Figure::P99)]
+            vec![Row::main(Figure::Events), Row::shown(Figure::P99)]
         } else {
             vec![Row::shown(Figure::Events)]
         };
@@ -214,24 +201,22 @@ fn fan_out(prev_kv: bool) -> Vec<Load> {
     };
     let mut loads: Vec<Load> = [1, 10, 100, 1_000].into_iter().map(fan).collect();
     let line = format!("watch-latency --clients=8 --conns=100 --watchers=1000 --rate=50{flag}");
-    let rows = vec![Row::ratio(Figure::P99, 0.5, 0.3), Row::shown(Figure::EventsP99)];
+    let rows = vec![Row::main(Figure::P99), Row::shown(Figure::EventsP99)];
     loads.push(Load::new(format!("50 puts/s with 1,000 watchers{name}"), line, rows));
     loads
 }
 
 fn idle() -> Vec<Load> {
-    let each =
-        Row { figure: Figure::Each, must: Some(Bound::Ratio(0.6)), goal: Some(Bound::Ours(12.0)) };
     vec![
         Load::new(
             "1,000 idle watches, a connection each",
             "watch-idle --watchers=1000 --conns=1000",
-            vec![each],
+            vec![Row::main(Figure::Each)],
         ),
         Load::new(
             "100,000 idle watches",
             "watch-idle --watchers=100000 --per-stream=100 --conns=100",
-            vec![Row::ours(Figure::Rss, 500.0)],
+            vec![Row::main(Figure::Rss)],
         ),
     ]
 }
@@ -264,7 +249,7 @@ fn leader_loss() -> Load {
     Load {
         id: "leader killed to first write".into(),
         measure: Measure::LeaderLoss,
-        rows: vec![Row::ratio(Figure::Seconds, 1.0, 0.7)],
+        rows: vec![Row::main(Figure::Seconds)],
         point: None,
     }
 }
@@ -276,44 +261,30 @@ fn at_peak() -> Vec<Load> {
         Load::new(
             "puts at 70 % of etcd's peak",
             "put --clients=256 --conns=100 --rate={rate}",
-            vec![
-                Row::ratio(Figure::P99, 0.7, 0.4),
-                Row::shown(Figure::P50),
-                Row::shown(Figure::CpuMicros),
-            ],
+            vec![Row::main(Figure::P99), Row::shown(Figure::P50), Row::shown(Figure::CpuMicros)],
         ),
         Load::new(
             "the same with compaction, defragmentation and a snapshot",
             format!("{pause} --maintenance"),
-            vec![
-                Row::ours(Figure::Max, 50.0),
-                Row { figure: Figure::MaxOverP50, must: None, goal: Some(Bound::Ours(10.0)) },
-            ],
+            vec![Row::main(Figure::Max), Row::main(Figure::MaxOverP50)],
         ),
     ]
 }
 
 /// Memory with so many keys, what reads cost, and how long a killed member takes to serve again.
 fn sizes(keys: u64, storage: Storage) -> Vec<Load> {
-    let goal = keys == 1_000_000 && storage == Storage::Tmpfs;
-    let row = |figure, must, wanted| {
-        if goal { Row::ratio(figure, must, wanted) } else { Row::shown(figure) }
-    };
+    let is_main = keys == 1_000_000 && storage == Storage::Tmpfs;
     let common = format!("--keys={keys} --key-size=64 --val-size=256");
     let one = |name: &str, line: &str, rows: Vec<Row>| {
         Load::new(format!("{name} with {keys} keys"), format!("{line} {common}"), rows)
     };
     let latency = || vec![Row::shown(Figure::P50), Row::shown(Figure::P99)];
-    let (memory, own) = (row(Figure::Rss, 0.7, 0.5), Row::shown(Figure::RssOwn));
+    let (memory, own) = (Row { figure: Figure::Rss, is_main }, Row::shown(Figure::RssOwn));
     let n = keys as f64;
     let recovery = Load {
         id: format!("SIGKILL to serving with {keys} keys"),
         measure: Measure::Recovery,
-        rows: if goal {
-            vec![Row::ratio(Figure::Seconds, 0.5, 0.25), Row::ours(Figure::Seconds, 1.0)]
-        } else {
-            vec![Row::shown(Figure::Seconds)]
-        },
+        rows: vec![Row { figure: Figure::Seconds, is_main }],
         point: Some(("recovery", n)),
     };
     vec![

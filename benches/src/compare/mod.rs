@@ -51,10 +51,10 @@ pub struct Compare {
     /// How long each load is measured; rounds tell more than length does.
     #[arg(long, default_value = "1s", value_parser = duration)]
     pub each: Duration,
-    /// Largest number of keys of the rows about memory and recovery; 10000000 takes its time.
+    /// Largest number of keys of the rows about memory and recovery.
     #[arg(long, default_value_t = 1_000_000)]
     pub keys_max: u64,
-    /// Size of the store that is read while most of it is on disk, in GiB; 30 takes its time.
+    /// Size of the store that is read while most of it is on disk, in GiB.
     #[arg(long, default_value_t = 3)]
     pub store_gib: u64,
     /// Largest number of clients; fewer make the rows mean something else.

@@ -126,11 +126,11 @@ pub(super) fn write(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
         machine(),
         noise(findings),
     );
-    text.push_str("## The goals\n\n");
+    text.push_str("## Summary\n\n");
     head(&mut text, "setup | load");
     for setup in findings.setups() {
         for load in findings.of(setup) {
-            for row in load.rows.iter().filter(|row| row.must.or(row.goal).is_some()) {
+            for row in load.rows.iter().filter(|row| row.is_main) {
                 let _ = write!(text, "| {}, {} ", setup.1, setup.0.name());
                 text.push_str(&table_row(findings, setup, load, *row));
             }
@@ -178,8 +178,8 @@ fn head(text: &mut String, first: &str) {
     let first_columns = first.split('|').count();
     let _ = writeln!(
         text,
-        "| {first} | figure | etcd | Kijabi | ratio | spread | rounds | must | goal | |\n|{}",
-        "---|".repeat(first_columns + 9)
+        "| {first} | figure | etcd | Kijabi | ratio | spread | rounds |\n|{}",
+        "---|".repeat(first_columns + 6)
     );
 }
 
@@ -200,16 +200,13 @@ fn table_row(findings: &Findings, setup: Setup, load: &Load, row: Row) -> String
         };
     let our_median = median(ours.values().copied());
     format!(
-        "| {} | {} | {} | {} | {} | {spread} | {} | {} | {} | {} |\n",
+        "| {} | {} | {} | {} | {} | {spread} | {} |\n",
         load.id,
         row.figure.unit(),
         number(median(theirs.values().copied())),
         number(our_median),
         ratio.map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}")),
         ratios.len(),
-        row.words(row.must),
-        row.words(row.goal),
-        row.verdict(ratio, our_median),
     )
 }
 
@@ -311,7 +308,7 @@ mod tests {
     #[test]
     fn a_ratio_is_taken_within_a_round_and_judged_by_its_median() {
         let mut findings = Findings::default();
-        let row = Row::ratio(Figure::Seconds, 0.5, 0.25);
+        let row = Row::main(Figure::Seconds);
         let load =
             Load { id: "r".into(), measure: Measure::Recovery, rows: vec![row], point: None };
         let setup = (Storage::Disk, 1);
@@ -320,8 +317,7 @@ mod tests {
             findings.add(setup, round, &load, "kijabi", Value::Seconds(ours));
         }
         let line = table_row(&findings, setup, &load, row);
-        let expected =
-            "| r | s | 2.00 | 1.80 | 0.40 | 0.30 to 0.90 | 3 | ≤ 0.5× | ≤ 0.25× | ok |\n";
+        let expected = "| r | s | 2.00 | 1.80 | 0.40 | 0.30 to 0.90 | 3 |\n";
         assert_eq!(line, expected);
     }
 }

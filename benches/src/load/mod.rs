@@ -17,6 +17,7 @@ mod progress;
 pub mod report;
 pub(crate) mod server;
 mod session;
+mod unused;
 mod wire;
 mod workload;
 
@@ -32,6 +33,10 @@ pub use report::Report;
 /// # Errors
 /// If the endpoint cannot be reached, or a request that prepares the load fails.
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
+    let arguments: Vec<_> = std::env::args_os().map(|it| it.to_string_lossy().into()).collect();
+    for flag in unused::flags(&bench.workload, &arguments) {
+        eprintln!("warning: {flag} has no effect on `bench {}`", bench.workload.name());
+    }
     if let Workload::Compare(compare) = bench.workload {
         return crate::compare::run(*compare).await;
     }
