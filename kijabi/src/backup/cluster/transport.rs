@@ -19,8 +19,10 @@ use object_store::{ClientOptions, Error, Result};
 use ring::{digest, hmac};
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// How long a store may take to begin an answer, which is after all of a part has gone up.
+/// How long a store may take to begin an answer, once the request has gone up.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
+/// The slowest uplink that a request gets the time for, in bytes a second.
+const UPLINK_MIN: usize = 16 << 10;
 
 /// A client of the system's authorities and some more.
 #[derive(Clone, Debug)]
@@ -49,16 +51,21 @@ impl HttpService for Https {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let agent = http::HeaderValue::from_static(concat!("kijabi/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(http::header::USER_AGENT).or_insert(agent);
+        let patience = patience(request.body().content_length());
         let sent = self.0.request(request).map_err(|error| {
             let kind =
                 if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
             HttpError::new(kind, std::io::Error::other(format!("{:#}", anyhow::Error::new(error))))
         });
-        let answer = tokio::time::timeout(ANSWER_MAX, sent).await;
+        let answer = tokio::time::timeout(patience, sent).await;
         let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))??;
         let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
         Ok(answer.map(|body| HttpResponseBody::new(body.map_err(broken))))
     }
+}
+
+fn patience(body_bytes: usize) -> Duration {
+    ANSWER_MAX + Duration::from_secs((body_bytes / UPLINK_MIN) as u64)
 }
 
 /// Hashes by ring.
@@ -122,5 +129,17 @@ impl HmacContext for HmacSha256 {
 
     fn finish(&mut self) -> Result<&[u8]> {
         Ok(hmac::Tag::as_ref(self.1.insert(self.0.clone().sign())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_has_time_to_go_up_at_150_kilobits_a_second() {
+        let bytes = 8 << 20;
+        assert!(patience(bytes) > ANSWER_MAX + Duration::from_secs(bytes as u64 * 8 / 150_000));
+        assert_eq!(patience(0), ANSWER_MAX);
     }
 }
