@@ -84,22 +84,22 @@ struct OidcFlags {
     /// Audience of its tokens.
     #[arg(long, requires = "oidc_issuer_url")]
     oidc_client_id: Option<String>,
-    /// Its certificate authority; the system's if not given.
+    /// CA of the issuer; the system's if not given.
     #[arg(long, requires = "oidc_issuer_url")]
     oidc_ca_file: Option<PathBuf>,
     /// Claim with the user's name.
     #[arg(long, default_value = "sub")]
     oidc_username_claim: String,
-    /// What stands before users' names; `-` for nothing, the issuer if not given.
+    /// Prefix of user names; `-` for none, the issuer if not given.
     #[arg(long, default_value = "")]
     oidc_username_prefix: String,
     /// Claim with the user's groups.
     #[arg(long, default_value = "")]
     oidc_groups_claim: String,
-    /// What stands before groups.
+    /// Prefix of group names.
     #[arg(long, default_value = "")]
     oidc_groups_prefix: String,
-    /// Ways in which its tokens may be signed, separated by commas.
+    /// Accepted signing algorithms, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "RS256")]
     oidc_signing_algs: Vec<String>,
     /// Claim that its tokens must have, as key=value; may be given again.
@@ -116,16 +116,16 @@ struct ProxyFlags {
     /// Common names of their certificates, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "front-proxy-client")]
     requestheader_allowed_names: Vec<String>,
-    /// Headers in which they say the user's name.
+    /// Headers with the user's name.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-User")]
     requestheader_username_headers: Vec<String>,
-    /// Headers in which they say the user's uid.
+    /// Headers with the user's uid.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Uid")]
     requestheader_uid_headers: Vec<String>,
-    /// Headers in which they say the user's groups.
+    /// Headers with the user's groups.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group")]
     requestheader_group_headers: Vec<String>,
-    /// What headers with more about the user begin with.
+    /// Prefix of headers with the user's extra attributes.
     #[arg(long, value_delimiter = ',', default_value = "X-Remote-Extra-")]
     requestheader_extra_headers_prefix: Vec<String>,
 }

@@ -58,7 +58,7 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
 pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
     match Logs::begin(agent_folder, COMPONENTS.map(|(name, _)| name)) {
         Ok(mut logs) => {
-            let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
+            let (version, pid) = (super::VERSION, std::process::id());
             for (name, _) in COMPONENTS {
                 let _ = logs
                     .append(name, &format!("{name} is part of kijabi {version}, process {pid}"));

@@ -6,6 +6,10 @@ pub(crate) mod logging;
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
 
+/// The release and the commit, as `--version` shows them.
+pub(crate) const VERSION: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("KIJABI_SHORT_COMMIT"), ")");
+
 /// Runs a command until it ends or a signal arrives. Running it again completes it.
 pub(crate) async fn interruptible(
     signal: Shutdown,

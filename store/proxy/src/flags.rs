@@ -131,12 +131,12 @@ pub(crate) struct GrpcProxyFlags {
     /// Members, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: Vec<String>,
-    /// Time between two looks at who the members are; 0 = never.
+    /// Interval for refreshing the list of members; 0 = never.
     #[arg(long, default_value = "0s", value_parser = front::duration)]
     pub(crate) endpoints_auto_sync_interval: Duration,
     #[command(flatten)]
     lookup: Lookup,
-    /// What stands before every key that a client names.
+    /// Prefix added to every key of a client.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) namespace: String,
     /// Address by which clients find this proxy; nothing = clients are told of the members.
@@ -195,16 +195,16 @@ pub(crate) struct WireFlags {
     /// Time of silence after which a client is pinged; 0 = never.
     #[arg(long, default_value = "2h0m0s", value_parser = front::duration)]
     pub(crate) grpc_keepalive_interval: Duration,
-    /// Time for its answer.
+    /// Timeout of that ping.
     #[arg(long, default_value = "20s", value_parser = front::duration)]
     pub(crate) grpc_keepalive_timeout: Duration,
     /// Time of silence after which a member is pinged; 0 = never.
     #[arg(long, default_value = "0s", value_parser = front::duration)]
     pub(crate) dial_keepalive_time: Duration,
-    /// Time for its answer.
+    /// Timeout of that ping.
     #[arg(long, default_value = "20s", value_parser = front::duration)]
     pub(crate) dial_keepalive_timeout: Duration,
-    /// Ping members also while nothing is asked.
+    /// Ping members also without an open call.
     #[arg(long)]
     pub(crate) permit_without_stream: bool,
 }
@@ -238,13 +238,13 @@ pub(crate) struct ClientTls {
     /// CA of clients' certificates; clients must then have one.
     #[arg(long)]
     pub(crate) trusted_ca_file: Option<PathBuf>,
-    /// List of clients' certificates that count no more.
+    /// Revocation list for client certificates.
     #[arg(long)]
     pub(crate) client_crl_file: Option<PathBuf>,
     /// Make a certificate if none is given.
     #[arg(long)]
     pub(crate) auto_tls: bool,
-    /// Years that it counts.
+    /// Validity of that certificate, in years.
     #[arg(long, default_value = "1", value_parser = whole::<u32>)]
     pub(crate) self_signed_cert_validity: u32,
     /// Cipher suites of TLS 1.2 by Go's names (none = all that are thought safe).

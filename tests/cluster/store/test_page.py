@@ -154,7 +154,7 @@ def test_grpcurl(servers):
 @pytest.mark.timeout(900)
 def test_the_stateful_set_keeps_its_writes_through_a_rolling_restart(api, kubectl):
     image = images.push("store:1", images.program("kijabi"))
-    released = "localhost/" + ":".join(run("kijabi", "--version").split())
+    released = "localhost/" + ":".join(run("kijabi", "--version").split()[:2])
     manifest = (EXAMPLES / "statefulset.yaml").read_text()
     kubectl("apply -f -", manifest.replace(released, image).replace("8Gi", "512Mi"))
     eventually(

@@ -64,6 +64,7 @@ struct Machine {
     address: Option<IpAddr>,
     role: &'static str,
     version: &'static str,
+    commit: &'static str,
     /// `None` if it does not run.
     pid: Option<i32>,
     /// Why its last run has failed.
@@ -165,6 +166,7 @@ impl Report {
                 address: settings.map(|it| it.node_ip),
                 role: if is_worker { "worker" } else { "control-plane" },
                 version: env!("CARGO_PKG_VERSION"),
+                commit: env!("KIJABI_SHORT_COMMIT"),
                 pid: pid::running(data).map(|pid| pid.as_raw_nonzero().get()),
                 last_error: std::fs::read_to_string(data.join(layout::LAST_ERROR)).ok(),
             },

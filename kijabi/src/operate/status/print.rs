@@ -14,7 +14,7 @@ pub(super) fn text(report: &Report) -> String {
         _ => "kijabi up".to_owned(),
     };
     let state = machine.pid.map_or("not running".to_owned(), |pid| format!("running as pid {pid}"));
-    add("Machine:", format!("{who}, kijabi {}, {state}", machine.version));
+    add("Machine:", format!("{who}, kijabi {} ({}), {state}", machine.version, machine.commit));
     if let Some(store) = &report.store {
         add("Store:", summary(store));
         for member in &store.members {
