@@ -1,7 +1,7 @@
 # Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing from Debian.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
-.PHONY: up down lab dist check test test-third-party test-dist test-vm prove fuzz lint bench microbench
+.PHONY: up down lab dist release-check check test test-third-party test-dist test-vm prove fuzz lint bench microbench
 .DEFAULT_GOAL := up
 
 # Where `make up` keeps its cluster.
@@ -16,8 +16,12 @@ down: ## stop the cluster and remove everything that `make up` made
 lab: ## a cluster of four machines, each a network namespace on this one (LAB="--masters 3 --workers 2")
 	@scripts/lab.sh up $(LAB)
 
-dist: ## a static program as .deb, .tar.gz and container image, in dist/ (KIJABI_PGO=1: profile-guided)
+dist: ## a static program as .deb, .tar.gz and container images, in dist/ (KIJABI_ARCH=arm64; KIJABI_PGO=1)
 	@scripts/dist.sh
+	@scripts/cluster-image.sh
+
+release-check: dist ## tests those files, and compares them with the last release: hours (STAGES="demo upgrade")
+	@scripts/release-check.sh $(STAGES)
 
 check: lint ## lint, and the tests that need no root
 	@scripts/check.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes what people install: `dist.sh [FOLDER]` (default: dist) makes, for this machine's architecture,
+# Makes what people install: `dist.sh [FOLDER]` (default: dist) makes, for the architecture of target.sh,
 # a .tar.gz, a Debian package and a container image of one static program, the script that installs
 # the .tar.gz, and their checksums.
 # The same commit gives the same files. With KIJABI_BINARY=FILE that program is packed, and none built.
@@ -13,8 +13,7 @@ version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo
 # A version before a release is older than the release: Debian says so with a tilde.
 tilde='~'
 debian_version=${version/-/$tilde}
-arch=$(dpkg --print-architecture)
-host=$(rustc -vV | sed -n 's/^host: //p')
+source scripts/target.sh
 # All files have the time of the commit.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y Cargo.toml)}
 export SOURCE_DATE_EPOCH
@@ -24,16 +23,24 @@ fail() { echo "make dist: $1" >&2; exit 1; }
 # A reproducible tar archive: `archive DIRECTORY ARGUMENT...`.
 archive() { tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --directory "$@"; }
 
+kijabi() { "${emulator[@]}" "$program" "$@"; }
+
 # Builds the static program, with the arguments as further flags for rustc, and sets `program`.
 build() {
     scripts/install.sh build
     source scripts/env.sh
     local libraries crates flags profile=${KIJABI_PROFILE:-release}
+    if [ ${#emulator[@]} -gt 0 ]; then
+        [ -d "$(rustc --print sysroot)/lib/rustlib/$triple" ] || rustup target add "$triple"
+        ROCKSDB_LIB_DIR+="-$arch"
+        [ -s "$ROCKSDB_LIB_DIR/librocksdb.a" ] || CXX="${tools}g++" scripts/rocksdb.sh "$ROCKSDB_LIB_DIR"
+        export "CARGO_TARGET_${machine^^}_UNKNOWN_LINUX_GNU_LINKER=${tools}gcc"
+    fi
     # RocksDB's crate asks for the shared libstdc++, and with one the program would be half static and
     # crash at its start. The linker takes what it finds first: here, only the static one.
-    libraries="$CARGO_TARGET_DIR/$host/static-libraries"
+    libraries="$CARGO_TARGET_DIR/$triple/static-libraries"
     mkdir -p "$libraries"
-    ln -sf "$(g++ -print-file-name=libstdc++.a)" "$ROCKSDB_LIB_DIR/librocksdb.a" "$libraries/"
+    ln -sf "$("${tools}g++" -print-file-name=libstdc++.a)" "$ROCKSDB_LIB_DIR/librocksdb.a" "$libraries/"
     # Paths of this machine are nobody's business, and would make each machine's build another one.
     crates="${CARGO_HOME:-$HOME/.cargo}/registry/src"
     export CFLAGS="-ffile-prefix-map=$crates=crates" CXXFLAGS="-ffile-prefix-map=$crates=crates"
@@ -43,8 +50,8 @@ build() {
     # With --target, build scripts and macros are built without these flags.
     ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
         CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \
-        cargo build --profile "$profile" --locked --target "$host" -p kijabi
-    program="$CARGO_TARGET_DIR/$host/$profile/kijabi"
+        cargo build --profile "$profile" --locked --target "$triple" -p kijabi
+    program="$CARGO_TARGET_DIR/$triple/${profile/#dev/debug}/kijabi"
     if readelf --dynamic "$program" | grep NEEDED; then fail "$program needs shared libraries"; fi
 }
 
@@ -52,6 +59,7 @@ build() {
 build_with_pgo() {
     local llvm profdata=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
     llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    [ ${#emulator[@]} -eq 0 ] || fail "KIJABI_PGO needs a machine of that architecture"
     [ "$(id -u)" -eq 0 ] || fail "KIJABI_PGO needs root: its loads run containers"
     [[ $("$profdata" merge --version 2>&1) == *"version $llvm."* ]] ||
         fail "KIJABI_PGO needs llvm-profdata $llvm: run 'rustup component add llvm-tools', or set LLVM_PROFDATA"
@@ -66,7 +74,7 @@ build_with_pgo() {
 # Writes the container image to $1, with the libraries' licences as a second layer.
 container_image() {
     local layout="$work/image"
-    "$program" container-image --program "$program" --output "$layout.tar"
+    kijabi container-image --program "$program" --output "$layout.tar"
     mkdir "$layout"
     tar --extract --file "$layout.tar" --directory "$layout"
     archive "$work/package" usr/share/doc/kijabi/third-party-licences.txt.xz >"$work/layer.tar"
@@ -84,16 +92,16 @@ case ${KIJABI_PGO:-0},${KIJABI_BINARY:-} in
     1,*) fail "KIJABI_PGO builds the program, so it excludes KIJABI_BINARY" ;;
     *) fail "KIJABI_PGO must be 0 or 1" ;;
 esac
-[ "$("$program" --version)" = "kijabi $version" ] || fail "$program is not version $version"
+[[ $(kijabi --version) == "kijabi $version ("*")" ]] || fail "$program is not version $version"
 
 # The tree below /usr.
 usr="$work/package/usr"
 doc="$usr/share/doc/kijabi"
 install -D -m 0755 "$program" "$usr/bin/kijabi"
 for command in history blame at undo trace why console; do ln -s kijabi "$usr/bin/kubectl-$command"; done
-"$program" man-pages "$usr/share/man/man1"
+kijabi man-pages "$usr/share/man/man1"
 gzip --best --no-name "$usr"/share/man/man1/*
-complete() { mkdir -p "$(dirname "$usr/share/$2")"; "$program" completion "$1" >"$usr/share/$2"; }
+complete() { mkdir -p "$(dirname "$usr/share/$2")"; kijabi completion "$1" >"$usr/share/$2"; }
 complete bash bash-completion/completions/kijabi
 complete zsh zsh/vendor-completions/_kijabi
 complete fish fish/vendor_completions.d/kijabi.fish
@@ -103,7 +111,9 @@ scripts/licences.sh | xz >"$doc/third-party-licences.txt.xz"
 chmod -R u=rwX,go=rX "$work/package"
 
 mkdir -p "$out"
-rm -f "$out"/kijabi[-_]* "$out/SHA256SUMS"
+# Those of another architecture stay, if they are of this version.
+find "$out" -maxdepth 1 -name 'kijabi[-_]*' \( -name "*[-_]$arch.*" -o \
+    ! -name "kijabi-$version-a??64.*" ! -name "kijabi_${debian_version}_*" \) -delete
 name="kijabi-$version-$arch"
 archive "$usr" --transform "s,^\.,$name,;s,zsh/vendor-completions,zsh/site-functions," . |
     gzip --best --no-name >"$out/$name.tar.gz"

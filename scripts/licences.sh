@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Prints the licences of the libraries in the static program, for this machine's architecture.
+# Prints the licences of the libraries in the static program, for the architecture of target.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export LC_ALL=C
-host=$(rustc -vV | sed -n 's/^host: //p')
-crates=$(cargo metadata --locked --format-version 1 --filter-platform "$host" |
+source scripts/target.sh
+crates=$(cargo metadata --locked --format-version 1 --filter-platform "$triple" |
     jq '[.packages[] | select(.source)] | sort_by(.name, .version)')
 
 cat <<TEXT

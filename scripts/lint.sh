@@ -9,7 +9,7 @@ export PATH="$tools/bin:$PATH:$tools/actionlint/bin"
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
 cargo fmt --all --check
 scripts/cluster-tests.sh lint
-find .ci/run scripts packaging examples tests -type f \( -name '*.sh' -o -path .ci/run \) -exec shellcheck --exclude=SC1091 {} +
+find .ci/run scripts packaging examples tests -type f \( -name '*.sh' -o -path .ci/run -o -path 'packaging/container/*' \) -exec shellcheck --exclude=SC1091 {} +
 # Debian has no actionlint; conda-forge does.
 if command -v actionlint >/dev/null ||
     { command -v micromamba >/dev/null && micromamba create -qy -p "$tools/actionlint" -c conda-forge actionlint=1.7; }; then

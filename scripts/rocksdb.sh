@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds RocksDB as a static library: `rocksdb.sh FOLDER` makes FOLDER/librocksdb.a.
+# Builds RocksDB as a static library: `rocksdb.sh FOLDER` makes FOLDER/librocksdb.a, with CXX if set.
 #
 # The sources and the settings are those of the crate librocksdb-sys, which would compile each of its
 # 343 files alone and read the same headers each time: half an hour on two cores. Here about thirty
@@ -24,7 +24,7 @@ flags=(-std=c++20 -O3 -fPIC -ffunction-sections -fdata-sections -w -include cstd
     -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
     "-I$crate/rocksdb/include" "-I$crate/rocksdb" "-I$crate" "-I$lz4/liblz4/lib")
-[ "$(uname -m)" != x86_64 ] || flags+=(-msse2)
+[[ $("${CXX:-g++}" -dumpmachine) != x86_64* ]] || flags+=(-msse2)
 
 # Units of neighbouring files: they include the same headers.
 grep -v '^util/build_version.cc$' "$crate/rocksdb_lib_sources.txt" | split -l 29 -d - "$work/unit-"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs tests/cluster/vm in an emulated x86-64 machine with Debian's kernel and systemd, for what the
 # kernel of a build machine often lacks: cgroup v2, AppArmor, NFS, SCTP and online ext4 resizing.
+# With KIJABI_DIST, the directory of `make dist`, it also runs the image of a whole cluster in Docker.
 #
 #   KIJABI_BINARY=path/to/kijabi scripts/vm-tests.sh [PYTEST ARGUMENTS]
 #
@@ -9,7 +10,8 @@
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 binary=$(realpath -e "${KIJABI_BINARY:-${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/release/kijabi}")
-cache="$HOME/.cache/kijabi/vm"
+packages=(apparmor nfs-kernel-server docker.io)
+cache="$HOME/.cache/kijabi/vm-$(sha256sum <<<"${packages[*]}" | cut -c1-8)"
 work=$(mktemp -d)
 trap 'rm -rf "$work" "$cache.$$"' EXIT
 
@@ -22,7 +24,7 @@ unpack_packages() {
     kernel=$(apt-cache depends linux-image-amd64 | grep -o 'linux-image-[0-9].*')
     (cd "$work/debs" && apt-get download -qq "$kernel")
     apt-get install -qq --download-only --no-install-recommends -o "Dir::Cache::archives=$work/debs" \
-        apparmor nfs-kernel-server
+        "${packages[@]}"
     for name in "$work"/debs/*.deb; do
         dpkg-deb --fsys-tarfile "$name" | tar -x --keep-directory-symlink -C "$tree"
     done
@@ -50,7 +52,8 @@ build_disk() {
     install -D "$binary" "$upper/usr/bin/kijabi"
     install -Dm644 -t "$upper/etc/systemd/system" "$root/tests/cluster/vm/tests.service"
     python=$("$root/scripts/cluster-tests.sh" python)
-    echo "cd ${root@Q}/tests/cluster && $python -m pytest -v --color=no -p pytest_timeout vm ${*@Q}" >"$upper/tests.sh"
+    local dist=${KIJABI_DIST:-}
+    echo "cd ${root@Q}/tests/cluster && KIJABI_DIST=${dist@Q} $python -m pytest -v --color=no -p pytest_timeout vm ${*@Q}" >"$upper/tests.sh"
     mkfs.ext4 -q -d "$work/disk" "$work/disk.img" 4G >/dev/null
 }
 

@@ -15,6 +15,19 @@ PACKAGES = ["firewalld", "postgresql", "rsyslog", "ufw"]
 TREE = Path.home() / ".cache/kijabi/host-packages"
 
 
+def download(packages: list[str], directory: Path) -> None:
+    """The files of what the machine lacks of these packages."""
+    with tempfile.TemporaryDirectory() as debs:
+        Path(debs, "partial").mkdir()
+        for path in (debs, f"{debs}/partial"):
+            shutil.chown(path, "_apt")
+        lab.run("apt-get", "update", "-qq", timeout=600)
+        options = ["-qq", "--download-only", "--no-install-recommends", "-o", f"Dir::Cache::archives={debs}"]
+        lab.run("apt-get", "install", *options, *packages, timeout=600)
+        for deb in Path(debs).glob("*.deb"):
+            shutil.move(deb, directory)
+
+
 @functools.cache
 def unpack():
     """Downloads what the machine lacks of them, which needs the machine's own network."""
@@ -26,12 +39,7 @@ def unpack():
         (part / name).symlink_to(f"usr/{name}")
     (part / "etc").mkdir()
     with tempfile.TemporaryDirectory() as debs:
-        Path(debs, "partial").mkdir()
-        for path in (debs, f"{debs}/partial"):
-            shutil.chown(path, "_apt")
-        lab.run("apt-get", "update", "-qq", timeout=600)
-        options = ["-qq", "--download-only", "--no-install-recommends", "-o", f"Dir::Cache::archives={debs}"]
-        lab.run("apt-get", "install", *options, *PACKAGES, timeout=600)
+        download(PACKAGES, Path(debs))
         for deb in Path(debs).glob("*.deb"):
             lab.run(
                 "sh",

@@ -1,16 +1,19 @@
 """What a release promises to later ones: its commands, flags, routes and metrics, and its stored data."""
 
 import base64
+import contextlib
 import json
 import os
 import re
 import shutil
 import subprocess
 import urllib.request
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from .lab import ROOT
+from .api import Api
+from .lab import ROOT, run
 from .ports import free_port
 from .servers import Servers
 from .wait import eventually
@@ -63,10 +66,12 @@ def b64(text: str) -> str:
 class Member:
     """A store member on a given data directory, asked through the JSON gateway."""
 
-    def __init__(self, servers: Servers, directory: Path, *flags: str) -> None:
+    def __init__(
+        self, servers: Servers, directory: Path, *flags: str, peer_port: int = 0, waits: bool = True
+    ) -> None:
         self.url = f"http://127.0.0.1:{free_port()}"
         urls = [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
-        urls.append(f"--listen-peer-urls=http://127.0.0.1:{free_port()}")
+        urls.append(f"--listen-peer-urls=http://127.0.0.1:{peer_port or free_port()}")
         command = ["kijabi", "store", "--log-level=error", f"--data-dir={directory}", *urls, *flags]
         self.process = servers.spawn(*command)
 
@@ -75,7 +80,8 @@ class Member:
                 raise RuntimeError(f"the member ended with {self.process.returncode}")
             return fetch(self.url + "/health")
 
-        eventually(serves)
+        if waits:
+            eventually(serves)
 
     def ask(self, path: str, **request: Any) -> dict[str, Any]:
         return json.loads(fetch(f"{self.url}/v3/{path}", json.dumps(request).encode()))
@@ -94,6 +100,41 @@ class Member:
             "roles of the user": self.ask("auth/user/get", name="reader")["roles"],
             "permissions": self.ask("auth/role/get", role="readers")["perm"],
         }
+
+
+# A recording's history is older than the usual retention.
+KEEP_HISTORY = "history-retention=876000h"
+
+
+@contextlib.contextmanager
+def hollow_cluster_in(directory: Path) -> Iterator[Api]:
+    """`kijabi up` on a given data directory."""
+    (directory / "admin.conf").unlink(missing_ok=True)
+    flags = [
+        f"--data-dir={directory}",
+        "--hollow=1",
+        "--secure-port=0",
+        "--node-name=one",
+        f"--{KEEP_HISTORY}",
+    ]
+    with subprocess.Popen(["kijabi", "--log=warn", "up", *flags]) as process:
+        try:
+            api = eventually(lambda: Api(directory / "admin.conf"))
+            eventually(lambda: api.request("GET", "/readyz"))
+            yield api.within("default")
+        finally:
+            process.terminate()
+
+
+def wait_for_history(ask: Callable[..., str], *words: str) -> None:
+    """Until `kijabi history`, run by `ask`, shows these values of the ConfigMap `notes`."""
+    eventually(
+        lambda: all(it in ask("history", "configmap/notes") for it in words), f"{words} in the history"
+    )
+
+
+def client_of(api: Api) -> Callable[..., str]:
+    return lambda *arguments: run("kijabi", *arguments, f"--kubeconfig={api.kubeconfig}")
 
 
 class Master:
@@ -121,6 +162,9 @@ class Master:
 
     def kijabi(self, *arguments: str) -> str:
         return self.lab("exec", "m-k8s", "kijabi", *arguments, f"--data-dir={self.data}")
+
+    def inspect(self, *arguments: str) -> str:
+        return self.lab("exec", "m-k8s", "kijabi", *arguments)
 
     def kubectl(self, *arguments: str) -> str:
         return self.lab("exec", "m-k8s", "kubectl", f"--kubeconfig={self.data}/admin.conf", *arguments)

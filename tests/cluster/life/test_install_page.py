@@ -115,7 +115,7 @@ def test_in_a_container(debian):
         libraries = '[containers]\nvolumes = ["/lib:/lib:ro", "/lib64:/lib64:ro"]\n'
         machine.write("/etc/containers/containers.conf", libraries)
     version = machine.paste("dpkg-deb --field kijabi_*.deb Version").strip().replace("~", "-")
-    load, start = example(PAGE, "sh", "podman").replace("VERSION", version).split("\n", 1)
+    load, start = example(PAGE, "sh", "podman load").replace("VERSION", version).split("\n", 1)
     machine.paste(f"{load}\nsetsid --fork {start.strip()} &>podman.log </dev/null")
 
     def stores():

@@ -10,9 +10,21 @@ import sys
 import tarfile
 from pathlib import Path
 
+from harness import peer_calls
 from harness.private_node import private_node
 from harness.records import Plugins
-from harness.released import DATA, LEASE, Master, Member, b64, command_line, served
+from harness.released import (
+    DATA,
+    LEASE,
+    Master,
+    Member,
+    b64,
+    client_of,
+    command_line,
+    hollow_cluster_in,
+    served,
+    wait_for_history,
+)
 from harness.servers import Servers, stop
 
 
@@ -42,14 +54,42 @@ def record_store(servers: Servers, folder: Path) -> None:
     (folder / "store.json").write_text(json.dumps(member.contents(), sort_keys=True) + "\n")
     stop(member.process)
     (folder / "store-backup.xz").write_bytes(lzma.compress(backup.read_bytes()))
-    with tarfile.open(folder / "store-directory.tar.xz", "w:xz") as archive:
+    pack(directory, folder / "store-directory.tar.xz")
+
+
+def pack(directory: Path, to: Path) -> None:
+    with tarfile.open(to, "w:xz") as archive:
         # RocksDB's text logs name the machine that ran it.
-        archive.add(directory, "store", filter=lambda it: None if "/LOG" in it.name else it)
+        archive.add(directory, directory.name, filter=lambda it: None if "/LOG" in it.name else it)
+
+
+def record_history(servers: Servers, folder: Path) -> None:
+    directory = servers.directory / "up"
+    with hollow_cluster_in(directory) as api:
+        api.configmaps.create({"metadata": {"name": "notes"}, "data": {"word": "first"}})
+        api.configmaps.patch("notes", {"data": {"word": "second"}})
+        wait_for_history(client_of(api), "first", "second")
+    # Or else the history could be read from the store again.
+    member = Member(servers, directory / "store")
+    revision = member.ask("kv/range", key=b64("a"))["header"]["revision"]
+    member.ask("kv/compaction", revision=revision, physical=True)
+    stop(member.process)
+    pack(directory, folder / "history-directory.tar.xz")
+
+
+def record_test_cluster(servers: Servers, folder: Path) -> None:
+    saved = servers.directory / "saved"
+    create = ["kubectl", "create", "secret", "generic", "kept", "--from-literal=word=sesame"]
+    subprocess.run(["kijabi", "test-cluster", f"--save={saved}", "--", *create], check=True)
+    (folder / "test-cluster.xz").write_bytes(lzma.compress(saved.read_bytes()))
 
 
 def record_cluster(servers: Servers, folder: Path) -> None:
     master = Master(servers, "--secrets-encryption", "--apiserver-cert-extra-sans=api.example.com")
     master.kubectl("create", "secret", "generic", "kept", "--from-literal=word=sesame")
+    master.kubectl("create", "configmap", "notes", "--from-literal=word=first")
+    master.kubectl("patch", "configmap", "notes", "-p", '{"data": {"word": "second"}}')
+    wait_for_history(master.inspect, "first", "second")
     backup = servers.directory / "cluster.tar"
     master.kijabi("backup", "cluster", str(backup))
     (folder / "cluster-backup.tar.xz").write_bytes(lzma.compress(backup.read_bytes()))
@@ -69,6 +109,9 @@ def main() -> None:
     with Servers() as servers:
         record_store(servers, folder)
         record_cluster(servers, folder)
+        record_history(servers, folder)
+        record_test_cluster(servers, folder)
+        (folder / "peer-calls.json.xz").write_bytes(lzma.compress(peer_calls.record(servers).encode()))
         (folder / "command-line.txt").write_text("\n".join(sorted(command_line())) + "\n")
         (folder / "served.txt").write_text("\n".join(sorted(served(servers))) + "\n")
 

@@ -4,23 +4,41 @@ import hashlib
 import io
 import json
 import lzma
+import re
 import signal
 import subprocess
 import tarfile
 
 import pytest
 
-from harness import eventually
+from harness import eventually, lab, peer_calls
 from harness.csi import Message
+from harness.machines import Lan, ip
 from harness.pods import container_status
 from harness.private_node import private_node
 from harness.records import POD, Plugins
-from harness.released import DATA, Master, Member, b64, command_line, served
+from harness.released import (
+    DATA,
+    KEEP_HISTORY,
+    Master,
+    Member,
+    b64,
+    client_of,
+    command_line,
+    hollow_cluster_in,
+    served,
+    wait_for_history,
+)
 from harness.servers import Servers
 
-releases = pytest.mark.parametrize(
-    "release", sorted(DATA.glob("*/store.json")), ids=lambda it: it.parent.name
-)
+
+def recordings(name):
+    paths = sorted(DATA.glob(f"*/{name}"))
+    assert paths, name
+    return pytest.mark.parametrize("release", paths, ids=lambda it: it.parent.name)
+
+
+releases = recordings("store.json")
 
 
 @pytest.fixture
@@ -81,13 +99,49 @@ def test_cluster_backup_is_restored_and_runs_with_the_old_settings(release, serv
     master = Master(servers)
     master.kijabi("reset", "--force")
     machine = ["--node-name=m-k8s", "--apiserver-advertise-address=192.168.1.10", "--detached"]
+    machine.append(f"--apiserver-arg={KEEP_HISTORY}")
     master.kijabi("init", f"--from-backup={backup}", f"--admin-kubeconfig={master.data}.conf", *machine)
     read = ["get", "secret", "kept", "-o", "jsonpath={.data.word}"]
     assert master.kubectl(*read) == b64("sesame")
+    if "history.dump" in lab.run("tar", "-tf", backup):
+        wait_for_history(master.inspect, "first", "second")
     master.lab("halt", "m-k8s")
     (master.data / "machine.yaml").write_text(release.with_name("machine.yaml").read_text())
     master.lab("start", "m-k8s")
     assert eventually(lambda: master.kubectl(*read)) == b64("sesame")
+
+
+@recordings("history-directory.tar.xz")
+def test_history_opens_and_goes_on(release, servers):
+    with tarfile.open(release) as archive:
+        archive.extractall(servers.directory)
+    with hollow_cluster_in(servers.directory / "up") as api:
+        api.configmaps.patch("notes", {"data": {"word": "third"}})
+        wait_for_history(client_of(api), "first", "second", "third")
+
+
+@recordings("test-cluster.xz")
+def test_saved_test_cluster_starts(release, tmp_path):
+    (tmp_path / "saved").write_bytes(lzma.decompress(release.read_bytes()))
+    read = ["kubectl", "get", "secret", "kept", "-o", "jsonpath={.data.word}"]
+    assert lab.run("kijabi", "test-cluster", f"--from={tmp_path}/saved", "--", *read) == b64("sesame")
+
+
+@recordings("peer-calls.json.xz")
+def test_a_member_follows_an_earlier_leader(release):
+    recording = json.loads(lzma.decompress(release.read_bytes()))
+    # The member dials the recorded ports, so it gets a network of its own.
+    with Lan(), Servers() as servers:
+        ip("link set lo up")
+        assert peer_calls.replay(servers, recording, servers.directory / "member") == recording["keys"]
+
+
+def test_version_and_status_name_the_commit():
+    version, commit = re.fullmatch(r"kijabi (\S+) \((\w+)\)\n", lab.run("kijabi", "--version")).groups()
+    status = ["kijabi", "status", f"--data-dir={lab.data(lab.MASTER)}"]
+    text, described = (subprocess.run([*status, *it], capture_output=True).stdout for it in ([], ["-ojson"]))
+    assert f"kijabi {version} ({commit})" in text.decode()
+    assert json.loads(described)["machine"].items() >= {"version": version, "commit": commit}.items()
 
 
 def crc32c(data):
@@ -182,8 +236,9 @@ def test_newer_cluster_backup_is_refused_unchanged(release, tmp_path):
     with tarfile.open(release.with_name("cluster-backup.tar.xz")) as old, tarfile.open(backup, "w") as new:
         for entry in old:
             content = old.extractfile(entry).read()
-            is_description = entry.name == "cluster.yaml"
-            new.addfile(entry, io.BytesIO(content.replace(b"version: 1", b"version: 9", is_description)))
+            if entry.name == "cluster.yaml":
+                content = re.sub(rb"^version: \d", b"version: 9", content)
+            new.addfile(entry, io.BytesIO(content))
     data.mkdir()
     assert_refused(data, "in version 9 of its form", ["init", f"--from-backup={backup}"])
     settings = release.with_name("machine.yaml").read_text()

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# An earlier release, from git: `released.sh source|program COMMIT` prints the directory of its source, or
+# the path of its debug build. Both are made once and kept in a cache.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+commit=$(git rev-parse --verify "${2:?usage: released.sh source|program COMMIT}^{commit}")
+cache="$HOME/.cache/kijabi/released/$commit"
+if [ ! -d "$cache/source" ]; then
+    rm -rf "$cache/part"
+    mkdir -p "$cache/part"
+    git archive "$commit" | tar --extract --directory "$cache/part"
+    mv "$cache"/{part,source}
+fi
+case $1 in
+    source) echo "$cache/source" ;;
+    program)
+        if [ ! -x "$cache/kijabi" ]; then
+            scripts/install.sh build >&2
+            source scripts/env.sh
+            KIJABI_COMMIT=$commit CARGO_INCREMENTAL=0 CARGO_TARGET_DIR="$cache/target" \
+                cargo build --locked --manifest-path "$cache/source/Cargo.toml" --workspace --bin kijabi --examples
+            mv "$cache/target/debug/kijabi" "$cache/"
+            rm -rf "$cache/target"
+        fi
+        echo "$cache/kijabi"
+        ;;
+    *) echo "expected source or program, not $1" >&2; exit 1 ;;
+esac

@@ -1,0 +1,192 @@
+"""Compares the public Rust items of this checkout with those of an earlier release.
+
+Usage: scripts/cluster-tests.sh tool rust_api SOURCE_DIRECTORY
+
+It fails if an item is gone or has another signature, or if a struct or enum has grown so that literals or
+matches break, unless docs/upgrade.md names the item. cargo-semver-checks compares no types of parameters,
+and takes an item that another crate of the workspace now defines for removed.
+"""
+
+import functools
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from harness.lab import ROOT
+
+Json = dict[str, Any]
+# Those of the auto traits that stable Rust can name and that callers rely on.
+AUTO_TRAITS = {"Send", "Sync", "Unpin"}
+
+
+def documents(source: Path) -> dict[str, Json]:
+    """rustdoc's JSON of each library outside `tests/`."""
+    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "lint")
+    cargo = ["--locked", f"--manifest-path={source}/Cargo.toml"]
+    found = json.loads(
+        subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1", *cargo])
+    )
+    shipped = [it for it in found["packages"] if not it["manifest_path"].startswith(f"{source}/tests/")]
+    names = [one["name"] for it in shipped for one in it["targets"] if one["kind"] == ["lib"]]
+    for old in target.glob("doc/*.json"):
+        old.unlink()
+    with tempfile.TemporaryDirectory() as directory:
+        # Only rustdoc gets this variable: build scripts would take it for a nightly compiler.
+        rustdoc = Path(directory, "rustdoc")
+        rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Zunstable-options -w json\n')
+        rustdoc.chmod(0o755)
+        command = ["cargo", "doc", "--quiet", "--workspace", "--lib", "--no-deps", *cargo]
+        variables = {"RUSTDOC": str(rustdoc), "CARGO_TARGET_DIR": str(target)}
+        subprocess.run(command, env=os.environ | variables, check=True)
+    return {name: json.loads((target / f"doc/{name}.json").read_text()) for name in names}
+
+
+def kind_of(item: Json) -> tuple[str, Any]:
+    [pair] = item["inner"].items()
+    return pair
+
+
+class Api:
+    """The public paths of a workspace, each with what a caller can rely on."""
+
+    def __init__(self, crates: dict[str, Json]) -> None:
+        self.crates = crates
+        self.ids = {
+            (tuple(it["path"]), it["kind"]): id
+            for crate in crates.values()
+            for id, it in crate["paths"].items()
+            if it["crate_id"] == 0
+        }
+
+    def resolve(self, crate: Json, id: object) -> tuple[Json, Json | None]:
+        """An item and the crate that defines it; no item for one from outside the workspace."""
+        if str(id) in crate["index"]:
+            return crate, crate["index"][str(id)]
+        known = crate["paths"].get(str(id), {"path": [""], "kind": ""})
+        home = self.crates.get(known["path"][0], crate)
+        return home, home["index"].get(self.ids.get((tuple(known["path"]), known["kind"])))
+
+    def text(self, crate: Json, value: Any) -> str:
+        """Any part of a signature. A type is its own name, so that it may move."""
+        show = functools.partial(self.text, crate)
+        match value:
+            case {"path": str(), "id": id, "args": arguments}:
+                home, item = self.resolve(crate, id)
+                if item and not arguments and (alias := item["inner"].get("type_alias")):
+                    return self.text(home, alias["type"])
+                return crate["paths"].get(str(id), {"path": [value["path"]]})["path"][-1] + show(arguments)
+            case {"angle_bracketed": parts}:
+                return f"<{inside}>" if (inside := show(parts["args"] + parts["constraints"])) else ""
+            case {"borrowed_ref": it}:
+                lifetime = "'static " if it["lifetime"] == "'static" else ""
+                return f"&{lifetime}{'mut ' * it['is_mutable']}{show(it['type'])}"
+            case {"inputs": inputs, "output": output, "is_c_variadic": _}:
+                return f"({show([it for _, it in inputs])}) -> {show(output)}"
+            case {"slice": it}:
+                return f"[{show(it)}]"
+            case {"tuple": it}:
+                return f"({show(it)})"
+            case dict():
+                return " ".join(filter(None, map(show, value.values())))
+            case list():
+                return ", ".join(filter(None, map(show, value)))
+        return value if isinstance(value, str) and value != "none" else ""
+
+    def items(self) -> dict[str, set[str]]:
+        found: dict[str, set[str]] = {}
+        for name, crate in self.crates.items():
+            for path, promise in self.walk(crate, crate["index"][str(crate["root"])], name):
+                found.setdefault(path, set()).add(promise)
+        return found
+
+    def below(self, crate: Json, ids: list[Any], path: str) -> Iterator[tuple[str, str]]:
+        for item in filter(None, (crate["index"].get(str(it)) for it in ids)):
+            use = item["inner"].get("use")
+            if not use:
+                yield from self.walk(crate, item, f"{path}::{item['name']}")
+                continue
+            home, target = self.resolve(crate, use["id"])
+            own = path if use["is_glob"] else f"{path}::{use['name']}"
+            if target:
+                yield from self.walk(home, target, own)
+            else:
+                yield own, "from outside: " + use["source"].rsplit("::", 1)[-1]
+
+    def walk(self, crate: Json, item: Json, path: str) -> Iterator[tuple[str, str]]:
+        kind, inner = kind_of(item)
+        show = functools.partial(self.text, crate)
+        if kind == "module":
+            yield path, kind
+            yield from self.below(crate, inner["items"], path)
+        elif kind == "function":
+            yield (
+                path,
+                f"{'async ' * inner['header']['is_async']}fn {show(inner['generics'])}{show(inner['sig'])}",
+            )
+        elif kind in ("struct", "enum", "variant"):
+            yield from self.data_type(crate, item, path)
+        elif kind == "trait":
+            members = [crate["index"][str(it)] for it in inner["items"]]
+            required = [
+                it["name"] for it in members if it["inner"].get("function", {}).get("has_body") is False
+            ]
+            yield path, f"trait that requires {', '.join(sorted(required))}"
+            yield from self.below(crate, inner["items"], path)
+        elif kind == "struct_field":
+            yield path, f"field {show(inner)}"
+        else:
+            yield path, f"{kind} {show(inner.get('type')) if isinstance(inner, dict) else ''}"
+
+    def data_type(self, crate: Json, item: Json, path: str) -> Iterator[tuple[str, str]]:
+        kind, inner = kind_of(item)
+        yield path, kind
+        shape = inner.get("kind", inner)
+        shape = {} if isinstance(shape, str) else shape.get("plain") or shape.get("struct") or shape
+        parts = shape.get("fields") or shape.get("variants") or shape.get("tuple") or []
+        is_open = shape.get("has_stripped_fields") or shape.get("has_stripped_variants") or None in parts
+        if not is_open and "non_exhaustive" not in item["attrs"]:
+            yield path, f"has exactly {', '.join(sorted(crate['index'][str(it)]['name'] for it in parts))}"
+        yield from self.below(crate, parts, path)
+        for block in (crate["index"][str(it)]["inner"]["impl"] for it in inner.get("impls", [])):
+            if not block["trait"]:
+                yield from self.below(crate, block["items"], path)
+            elif not block["blanket_impl"] and not block["is_negative"]:
+                trait = self.text(crate, block["trait"])
+                if trait in AUTO_TRAITS or not block["is_synthetic"] and trait != "StructuralPartialEq":
+                    yield path, f"implements {trait}"
+
+
+def breaks(old: dict[str, set[str]], new: dict[str, set[str]]) -> dict[str, str]:
+    """What each path has lost. The members of an item that is gone are left out."""
+    found = {}
+    for path, promises in sorted(old.items()):
+        if path not in new and path.rsplit("::", 1)[0] in new.keys() | {path}:
+            found[path] = "is gone"
+        elif path in new and (lost := promises - new[path]):
+            found[path] = f"was {sorted(lost)}, is {sorted(new[path] - promises)}"
+    return found
+
+
+def main() -> None:
+    old, new = (Api(documents(it)).items() for it in (Path(sys.argv[1]).resolve(), ROOT))
+    named = set(re.findall(r"`(kijabi_[\w:]+)`", (ROOT / "docs/upgrade.md").read_text()))
+    found = breaks(old, new)
+    # One item may have several paths.
+    excused = {(path.rsplit("::", 1)[-1], why) for path, why in found.items() if path in named}
+    unnamed = {path: why for path, why in found.items() if (path.rsplit("::", 1)[-1], why) not in excused}
+    for path, why in unnamed.items():
+        print(path, why)
+    print(
+        f"of {len(old)} public paths, {len(found)} have changed; docs/upgrade.md lacks {len(unnamed)} of them"
+    )
+    sys.exit(bool(unnamed) or not old)
+
+
+if __name__ == "__main__":
+    main()
