@@ -43,10 +43,10 @@ umoci config --image "$image" --no-history --os=linux "--architecture=$arch" \
     --config.entrypoint={/usr/bin/tini,--,/usr/local/bin/start-cluster} \
     --config.env=PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin --config.volume=/var \
     --config.label=org.opencontainers.image.{title=kijabi-cluster,"version=$version",licenses=Apache-2.0}
-# Docker before version 25 loads only this form.
-skopeo copy --quiet "oci:$image" "docker-archive:$work/image.tar:localhost/kijabi-cluster:$version"
-name="kijabi-$version-$arch.cluster.tgz"
-gzip --no-name <"$work/image.tar" >"$out/$name"
+name="kijabi-$version-$arch.cluster.tar"
+rm -f "$out/$name"
+# Docker before version 25 loads only this form, and Debian 12's podman fails on it if it is compressed.
+skopeo copy --quiet "oci:$image" "docker-archive:$out/$name:localhost/kijabi-cluster:$version"
 cd "$out"
 sha256sum install.sh kijabi* >SHA256SUMS
 ls -sh "$name"

@@ -39,7 +39,7 @@ def walk_through(shell: Callable[[str], str], engine: str, seconds: int) -> None
         text = json.dumps({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec})
         until(f"echo '{text}' | {KUBECTL} create --validate=false -f -", "created")
 
-    [version] = re.findall(r"kijabi-(\S+)-\w+\.cluster", run("ls kijabi-*.cluster.tgz"))
+    [version] = re.findall(r"kijabi-(\S+)-\w+\.cluster", run("ls kijabi-*.cluster.tar"))
     page = example("install.md", "sh", "kijabi-cluster").replace("VERSION", version).replace("\\\n", "")
     load, start, *connect = page.splitlines()
     run(load)

@@ -10,7 +10,7 @@ from life.packaged import Debian
 def test_with_podman(dist, tmp_path):
     (tmp_path / "files").mkdir()
     debian.download(["podman", "netavark"], tmp_path / "files")
-    for image in dist.glob("*.cluster.tgz"):
+    for image in dist.glob("*.cluster.tar"):
         (tmp_path / "files" / image.name).symlink_to(image)
     with Lan() as lan:
         machine = Debian(lan, "host", None, tmp_path / "files")

@@ -42,7 +42,7 @@ def test_each_file_has_its_checksum(dist):
     assert sums == {it.name: hashlib.sha256(it.read_bytes()).hexdigest() for it in files}
 
 
-@pytest.mark.parametrize("ending", ["tar.gz", "oci.tar", "cluster.tgz"])
+@pytest.mark.parametrize("ending", ["tar.gz", "oci.tar", "cluster.tar"])
 def test_it_has_what_the_debian_package_has(dist, of_deb, ending):
     found = wanted_files((dist / f"kijabi-{VERSION}-{ARCH}.{ending}").read_bytes())
     assert [it for it in WANTED if found[it] != of_deb[it]] == []

@@ -16,7 +16,7 @@ SECONDS = 600
 def test_with_docker(tmp_path):
     if not os.environ.get("KIJABI_DIST"):
         pytest.skip("KIJABI_DIST does not name the files")
-    for image in Path(os.environ["KIJABI_DIST"]).glob("*-amd64.cluster.tgz"):
+    for image in Path(os.environ["KIJABI_DIST"]).glob("*-amd64.cluster.tar"):
         (tmp_path / image.name).symlink_to(image)
 
     def shell(script):
