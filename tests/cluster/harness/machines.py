@@ -94,6 +94,8 @@ def remove_cgroup(top):
 class Machine:
     """`log` has the output of all its `kijabi run`, whatever happens to the disk."""
 
+    DISK_SIZE = "2G"
+
     def __init__(self, lan, name, address, program):
         self.lan, self.name, self.address = lan, name, address
         self.number = next(lan.numbers)
@@ -104,7 +106,7 @@ class Machine:
         self.log.touch()
         self.install(program)
         lazily = "lazy_itable_init=1,lazy_journal_init=1"
-        run("mkfs.ext4", "-q", "-N", "20000", "-E", lazily, self.disk, "2G")
+        run("mkfs.ext4", "-q", "-N", "20000", "-E", lazily, self.disk, self.DISK_SIZE)
         self._first = None
         # Called in the process of each command before it starts.
         self.before_command = None
