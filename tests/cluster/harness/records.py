@@ -89,8 +89,12 @@ class Plugins(contextlib.ExitStack):
         api.serviceaccounts.wait("default")
         uid = api.start(pod(POD, main, volumes=volumes, resourceClaims=claims))["metadata"]["uid"]
         [volume] = self.kubelet.glob(f"pods/{uid}/volumes/*csi/*/vol_data.json")
+        # Version 0.1.0 has these two in the agent's directory.
+        [devices] = {
+            it.resolve() for top in (self.kubelet, self.node.agent) for it in top.glob(f"pods/{uid}/devices")
+        }
         return {
-            "agent-devices.pb": self.kubelet / "pods" / uid / "devices",
-            "agent-claim.json": self.kubelet / "pods" / uid / "resource-claims" / claimed,
+            "agent-devices.pb": devices,
+            "agent-claim.json": devices.with_name("resource-claims") / claimed,
             "agent-volume.json": volume,
         }
