@@ -27,6 +27,13 @@ fn the_fixed_schedules_keep_the_rules() {
 }
 
 #[test]
+fn a_transfer_on_slow_disks_takes_one_election() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/schedules/transfer-on-slow-disks.yaml");
+    let (passed, text) = simulate(&["3", "--schedule", file]);
+    assert!(passed && text.contains(" 7 leaders"), "{text}");
+}
+
+#[test]
 fn a_seed_replays_to_the_same_trace() {
     let (passed, first) = simulate(&["0", "--seconds=10"]);
     assert!(passed, "{first}");

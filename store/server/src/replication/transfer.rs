@@ -2,7 +2,7 @@
 //!
 //! Owns: whom, and waiting until it is done. Must not know: how Raft does it. A newcomer's trap:
 //! from the moment Raft is asked, the old leader takes no more writes; they wait, and go to the new
-//! one. If the new one cannot, the others elect somebody as soon as they miss the heartbeats.
+//! one. If the new one cannot, the others elect somebody after a few election timeouts.
 
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ pub(crate) async fn to(node: &Node, target: u64, limit: Duration) -> Result<(), 
     if target == node.id() {
         return Ok(());
     }
-    // One that is down would leave the cluster without a leader until the others elect one.
+    // One that is down or lags would leave the cluster without a leader until the others elect one.
     // Differs from etcd: there writes wait meanwhile.
-    if !answers(node, target, limit).await {
+    if !is_ready(node, target, limit).await {
         return Err(Error::TransferTimeout);
     }
     let mut standing = node.standing.clone();
@@ -45,15 +45,16 @@ pub(crate) async fn to(node: &Node, target: u64, limit: Duration) -> Result<(), 
     }
 }
 
-/// Whether a member answers this one, which leads. A leader that has only begun waits for it.
-async fn answers(node: &Node, member: u64, limit: Duration) -> bool {
-    let silence = node.election_timeout;
-    let recently = |seen: &RaftMetrics<TypeConfig>| {
+/// Whether a member answers this one, which leads, and gets all that is committed now.
+async fn is_ready(node: &Node, member: u64, limit: Duration) -> bool {
+    let (raft, silence) = (node.route.raft(), node.election_timeout);
+    let committed = raft.metrics().borrow_watched().local_committed;
+    let ready = |seen: &RaftMetrics<TypeConfig>| {
         let answered = seen.heartbeat.as_ref().and_then(|answered| answered.get(&member)?.as_ref());
-        answered.is_some_and(|at| at.elapsed() < silence)
+        let matched = seen.replication.as_ref().and_then(|matched| *matched.get(&member)?);
+        answered.is_some_and(|at| at.elapsed() < silence) && matched >= committed
     };
-    let raft = node.route.raft();
-    raft.wait(Some(limit)).metrics(recently, "the next leader answers").await.is_ok()
+    raft.wait(Some(limit)).metrics(ready, "the next leader is ready").await.is_ok()
 }
 
 /// Hands the lead to the member that is furthest, if this one has it, and stays until that one has

@@ -19,6 +19,9 @@ use super::Raft;
 pub(crate) const VOTE_TIMEOUTS: u32 = 5;
 /// Each term without a leader lengthens the next wait, up to this factor.
 const BACKOFF_MAX: u32 = 4;
+/// Election timeouts in which the target of a leadership transfer must ask for votes. Before that
+/// it ends a running sync, syncs the last entries and syncs its vote.
+const TRANSFER_TIMEOUTS: u32 = 3;
 
 /// Avoids split votes: a member that grants a pre-vote lets that candidate go first. It does so
 /// once in a term, since the candidate may be unable to win. Cloning shares.
@@ -34,6 +37,8 @@ struct Turns {
     campaigned: Option<Instant>,
     /// The term in which it lets another go first, and until when.
     yielded: Option<(u64, Instant)>,
+    /// The term whose leader is transferring leadership, and since when.
+    transfer: Option<(u64, Instant)>,
 }
 
 impl Precedence {
@@ -49,6 +54,26 @@ impl Precedence {
         if (ranks_higher || !campaigns) && turns.yielded.is_none_or(|(last, _)| last < term) {
             turns.yielded = Some((term, clock::now() + jitter(self.timeout, 1.2..1.7)));
         }
+    }
+
+    /// The leader of `term` transfers leadership, so its target goes first.
+    pub(crate) fn transfer_begins(&self, term: u64) {
+        let mut turns = self.turns.lock();
+        if turns.transfer.is_none_or(|(last, _)| last < term) {
+            turns.transfer = Some((term, clock::now()));
+        }
+    }
+
+    /// The target has refused, or cannot be reached.
+    pub(super) fn transfer_failed(&self, term: u64) {
+        self.turns.lock().transfer.take_if(|(last, _)| *last == term);
+    }
+
+    fn awaits_transfer(&self, term: u64) -> bool {
+        let transfer = self.turns.lock().transfer;
+        transfer.is_some_and(|(last, at)| {
+            last == term && at.elapsed() < self.timeout * TRANSFER_TIMEOUTS
+        })
     }
 
     /// How much longer another candidate goes first.
@@ -107,10 +132,11 @@ pub(crate) async fn run(
     loop {
         tokio::time::sleep(pause).await;
         let Some(seen) = look(&raft).await else { return };
+        let may_campaign = is_fit() && !precedence.awaits_transfer(seen.term);
         // Only openraft's own timer can end a transfer of leadership that has failed.
-        raft.runtime_config().elect(seen.leads && is_fit());
+        raft.runtime_config().elect(seen.leads && may_campaign);
         let wait = timer.wait(seen);
-        if wait.is_none() && is_fit() {
+        if wait.is_none() && may_campaign {
             precedence.turns.lock().campaigned = Some(clock::now());
             if raft.trigger().elect(pre_vote).await.is_err() {
                 return;

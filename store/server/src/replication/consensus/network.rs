@@ -313,8 +313,16 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        let (term, is_target) =
+            (request.from_leader().leader_id.term, *request.to_node_id() == self.target);
+        if is_target {
+            self.network.precedence.transfer_begins(term);
+        }
         let message = wire::from_transfer(&request);
         let answer = call(self.vote_limit(), self.link.control.transfer_leader(message)).await;
+        if is_target && !answer.as_ref().is_ok_and(|it| it.refusal.is_empty()) {
+            self.network.precedence.transfer_failed(term);
+        }
         let refusal = answer.map_err(|status| self.failed(&status))?.refusal;
         if refusal.is_empty() {
             return Ok(Ok(()));

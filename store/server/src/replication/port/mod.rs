@@ -25,7 +25,7 @@ use kijabi_proto::peer as pb;
 use kijabi_proto::peer::peer_server::{Peer, PeerServer};
 use kijabi_proto::peer::snapshot_part::Part;
 use kijabi_proto::peer::tunnel_server::TunnelServer;
-use openraft::raft::{AppendError, VoteRequest};
+use openraft::raft::{AppendError, TransferLeaderError, VoteRequest};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ReadPolicy, Snapshot};
 use prometheus::IntCounter;
@@ -324,7 +324,13 @@ impl Peer for PeerPort {
         let leader = sender(&request)?;
         let asked = wire::to_transfer(request.into_inner())?;
         check_vote(asked.from_leader(), leader)?;
-        let answer = self.0.raft.handle_transfer_leader(asked).await.map_err(stopped)?;
+        self.0.parts.precedence.transfer_begins(asked.from_leader().leader_id.term);
+        let handle = || self.0.raft.handle_transfer_leader(asked.clone());
+        let answer = match handle().await.map_err(stopped)? {
+            // Raft waits one election timeout for the last entries, which may need two syncs.
+            Err(TransferLeaderError::LogNotFlushed { .. }) => handle().await.map_err(stopped)?,
+            answer => answer,
+        };
         let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))
     }
