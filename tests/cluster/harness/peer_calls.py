@@ -29,9 +29,10 @@ def recording_proxy(port: int, target: int) -> Iterator[list[Call]]:
     def noted(method: str, headers: list[tuple[str, str]], requests: Iterator[bytes]) -> Iterator[bytes]:
         for number, request in enumerate(requests):
             if method == "Append" or (method, number) == ("Snapshot", 0):
-                calls.append(call := {"method": method, "headers": headers, "requests": []})
+                parts: list[str] = []
+                calls.append({"method": method, "headers": headers, "requests": parts})
             if method in ("Append", "Snapshot"):
-                call["requests"].append(base64.b64encode(request).decode())
+                parts.append(base64.b64encode(request).decode())
             yield request
 
     class Handler(grpc.GenericRpcHandler):
