@@ -32,6 +32,7 @@ pub struct Checkpoint {
 
 const CURRENT: &str = "CURRENT";
 const FIRST: &str = "state-1";
+const MEMORY: &str = "/dev/shm";
 
 // === impl StateHome ===
 
@@ -111,6 +112,10 @@ impl StateHome {
         let path = self.dir.join(format!("checkpoint-received-{number}"));
         remove(&path)?;
         let received = Checkpoint { path };
+        if let Err(error) = copy_empty_state(&received.path) {
+            tracing::debug!(%error, "cannot prepare a state in memory");
+            remove(&received.path)?;
+        }
         // Closed at once: whoever adopts it opens it again.
         drop(receive(reader, &received.path)?);
         Ok(received)
@@ -177,6 +182,20 @@ fn current(dir: &Path) -> io::Result<String> {
     }
     check_whole(dir, &current)?;
     Ok(current)
+}
+
+/// RocksDB syncs fifteen times to create a state, and half as often to open one. So an empty one is
+/// created in memory. Opening it replaces each of the copied files with a durable one.
+fn copy_empty_state(to: &Path) -> io::Result<()> {
+    let empty = tempfile::Builder::new().prefix("kijabi-").tempdir_in(MEMORY)?;
+    drop(State::open(empty.path()).map_err(io::Error::other)?);
+    std::fs::create_dir(to)?;
+    for name in RealVfs.list(empty.path())? {
+        if name == CURRENT || name.starts_with("MANIFEST-") {
+            std::fs::write(to.join(&name), std::fs::read(empty.path().join(&name))?)?;
+        }
+    }
+    Ok(())
 }
 
 /// Links the files of a closed state that RocksDB replaces rather than changes when it opens it.

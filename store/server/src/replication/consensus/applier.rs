@@ -370,7 +370,11 @@ impl RaftStateMachine<TypeConfig> for Applier {
         let current = self.0.machine.read().applied_index();
         let incoming = meta.last_log_id.map_or((0, 0), |id| (id.index, to_disk_id(&id).term));
         lines::snapshot_applies(current, incoming, false);
-        let (state, machine) = self.opened(&snapshot).await?;
+        // Closing the old state would flush it afterwards. Its data is replaced, so this may fail.
+        let old = self.state();
+        let flushing = kijabi_base::tasks::blocking(move || drop(old.flush()));
+        let (opened, _) = tokio::join!(self.opened(&snapshot), flushing);
+        let (state, machine) = opened?;
         if Self::meta(&state)?.last_log_id != meta.last_log_id {
             let what = "the snapshot's state is not at the log id it is said to be at";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
