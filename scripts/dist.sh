@@ -53,6 +53,10 @@ build() {
         cargo build --profile "$profile" --locked --target "$triple" -p kijabi
     program="$CARGO_TARGET_DIR/$triple/${profile/#dev/debug}/kijabi"
     if readelf --dynamic "$program" | grep NEEDED; then fail "$program needs shared libraries"; fi
+    # Backtraces and perf need one name for each function. The other symbols take 5 MB.
+    "${tools}nm" "$program" | awk '$2 ~ /^[tTwWi]$/ && $3 !~ /\.cold$/ && !seen[$1]++ { print $3 }' >"$work/names"
+    "${tools}objcopy" --strip-all "--keep-symbols=$work/names" "$program" "$work/kijabi"
+    program="$work/kijabi"
 }
 
 # Builds a program that counts its branches, runs the loads of train.sh, and builds again by the counts.
