@@ -160,6 +160,8 @@ class Machine:
 
     def start(self, *variables):
         """Starts kijabi as its unit would; each variable is NAME=VALUE."""
+        if any(it.startswith("LD_PRELOAD=") for it in variables):
+            assert "NEEDED" in run("readelf", "--dynamic", self.program), "LD_PRELOAD needs a dynamic program"
         logged = self.log.stat().st_size
         self.run(f"setsid --fork env {shlex.join(variables)} kijabi run >>{self.log} 2>&1 </dev/null")
         eventually(lambda: self.is_running() or self.log.stat().st_size > logged, f"kijabi's start on {self}")
