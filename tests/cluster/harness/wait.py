@@ -2,6 +2,8 @@
 
 import time
 
+from websocket import WebSocketBadStatusException
+
 TIMEOUT = 120
 
 
@@ -17,7 +19,7 @@ def eventually(check, what=None, timeout=TIMEOUT, pause=0.05):
         try:
             if last := check():
                 return last
-        except (AssertionError, LookupError, OSError) as error:
+        except (AssertionError, LookupError, OSError, WebSocketBadStatusException) as error:
             last = error
         if time.monotonic() > deadline:
             raise AssertionError(f"timed out waiting for {what or check.__qualname__}: {last!r}")
