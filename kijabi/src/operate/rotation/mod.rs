@@ -92,7 +92,14 @@ impl Driver {
 
     async fn begin(&self, change: Change) -> anyhow::Result<()> {
         self.wait(async || self.machines().await).await?;
-        Record::new(change).save(&self.client().await?, &self.pki).await
+        let record = Record::new(change);
+        // A write whose answer is lost may have been stored.
+        let stored = self.wait(async || match self.load().await? {
+            Some(found) => Ok(found.receipt()),
+            None => record.save(&self.client().await?, &self.pki).await.map(|()| record.receipt()),
+        });
+        ensure!(stored.await? == record.receipt(), "another command has begun a rotation");
+        Ok(())
     }
 
     async fn end(&self) -> anyhow::Result<()> {
