@@ -290,7 +290,7 @@ impl Metrics {
         self.alarms.reset();
         for alarm in machine.alarms() {
             let (member, kind) = (format!("{:x}", alarm.member_id), alarm.alarm().as_str_name());
-            self.alarms.with_label_values(&[&member, kind]).set(1);
+            self.alarms.with_label_values(&[member.as_str(), kind]).set(1);
         }
         self.cluster_version.reset();
         // Without the patch, as etcd has it here.
