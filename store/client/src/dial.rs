@@ -124,7 +124,10 @@ impl Dialer {
 
     /// A channel that is connected.
     pub async fn connect(self) -> Result<Channel, Error> {
-        self.endpoint.connect_with_connector(self.route.connector()).await.map_err(Error::of)
+        // Without the box, Rust 1.90 cannot prove that this function's future is `Send`.
+        let connecting: std::pin::Pin<Box<dyn Future<Output = _> + Send>> =
+            Box::pin(self.endpoint.connect_with_connector(self.route.connector()));
+        connecting.await.map_err(Error::of)
     }
 
     /// A link, which connects on first use.
