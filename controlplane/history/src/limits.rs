@@ -4,10 +4,8 @@
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
-#[doc(hidden)]
 #[deprecated(note = "every difference is compressed")]
 pub const RECORD_EDITS_BYTES_MAX: usize = 128;
-#[doc(hidden)]
 #[deprecated(note = "every difference is compressed")]
 pub const TAIL_EDITS_SHARE: usize = 4;
 /// One object may use this part of the budget in a burst; then its changes are merged.

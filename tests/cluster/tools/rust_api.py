@@ -26,14 +26,15 @@ AUTO_TRAITS = {"Send", "Sync", "Unpin"}
 
 
 def documents(source: Path) -> dict[str, Json]:
-    """rustdoc's JSON of each library outside `tests/`."""
+    """rustdoc's JSON of each of Kijabi's libraries outside `tests/`."""
     target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "lint")
     cargo = ["--locked", f"--manifest-path={source}/Cargo.toml"]
     found = json.loads(
         subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1", *cargo])
     )
     shipped = [it for it in found["packages"] if not it["manifest_path"].startswith(f"{source}/tests/")]
-    names = [one["name"] for it in shipped for one in it["targets"] if one["kind"] == ["lib"]]
+    ours = [it for it in shipped if it["name"].startswith("kijabi")]
+    names = [one["name"] for it in ours for one in it["targets"] if one["kind"] == ["lib"]]
     for old in target.glob("doc/*.json"):
         old.unlink()
     with tempfile.TemporaryDirectory() as directory:
