@@ -4,8 +4,10 @@
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
+/// Without effect.
 #[deprecated(note = "every difference is compressed")]
 pub const RECORD_EDITS_BYTES_MAX: usize = 128;
+/// Without effect.
 #[deprecated(note = "every difference is compressed")]
 pub const TAIL_EDITS_SHARE: usize = 4;
 /// One object may use this part of the budget in a burst; then its changes are merged.
