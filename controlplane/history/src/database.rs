@@ -69,6 +69,11 @@ pub struct History {
     burst: AtomicUsize,
 }
 
+pub(crate) fn check_logs(database: &Path) -> Result<(), Error> {
+    kijabi_rocksdb_log::find_damage(database)
+        .map_or(Ok(()), |file| Err(Error::Damaged(format!("{} is corrupt", file.display()))))
+}
+
 impl std::fmt::Debug for History {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("History").field(&self.directory).finish()
@@ -85,6 +90,7 @@ impl History {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         // By its name, for only then it can be read in batches.
         let (options, path) = (options(), directory.join(DATABASE));
+        check_logs(&path)?;
         let db = DB::open_cf_with_opts(&options, path, [(FAMILY, options.clone())])?;
         let totals = RwLock::new(Totals::read(&db)?);
         let directory = directory.to_owned();

@@ -10,7 +10,7 @@ use std::path::Path;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder, FrameInfo};
 use rocksdb::{DB, WriteBatch};
 
-use crate::database::{DATABASE, Totals, in_order, options};
+use crate::database::{DATABASE, Totals, check_logs, in_order, options};
 use crate::limits::{IMPORT_BATCH_BYTES, VALUE_BYTES_MAX};
 use crate::stored::Extent;
 use crate::{Error, History, Summary, keys};
@@ -63,6 +63,7 @@ pub fn dump_directory(directory: &Path, to: &mut dyn Write) -> Result<bool, Erro
     if !exists(directory) {
         return Ok(false);
     }
+    check_logs(&path)?;
     // All files are opened at once, and stay readable when their owner removes them.
     options.set_max_open_files(-1);
     let open = || DB::open_for_read_only(&options, &path, false);

@@ -414,3 +414,23 @@ fn writes_of_the_status_do_not_take_an_edits_author() {
     let edits: Vec<_> = kept.into_iter().map(|it| (it.at.time, it.author)).collect();
     assert_eq!(edits, [(700, Some(alice.clone())), (701, Some(alice))]);
 }
+
+/// RocksDB alone never returns from this.
+#[test]
+fn a_record_of_the_wal_that_looks_recycled_is_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    let history = open(directory.path(), ROOMY);
+    put(&history, &id("maps", "n", "a"), 1, Some("one"));
+    put(&history, &id("maps", "n", "a"), 2, Some("two"));
+    drop(history);
+    let files = std::fs::read_dir(directory.path().join(database::DATABASE)).unwrap();
+    let logs = files.map(|it| it.unwrap().path());
+    let wal = logs.filter(|it| it.extension() == Some("log".as_ref())).max().unwrap();
+    let mut bytes = std::fs::read(&wal).unwrap();
+    let second = 7 + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
+    bytes[second + 6] ^= 4;
+    std::fs::write(&wal, bytes).unwrap();
+    let opened = History::open(directory.path(), ROOMY, Box::new(Flipping));
+    assert!(matches!(opened, Err(Error::Damaged(why)) if why.contains(wal.to_str().unwrap())));
+    assert!(matches!(dump_directory(directory.path(), &mut Vec::new()), Err(Error::Damaged(_))));
+}

@@ -24,6 +24,11 @@ pub fn is_damage(error: &StateError) -> bool {
         || (text.contains("pread") && text.contains("Input/output error"))
 }
 
+pub(super) fn check_logs(state: &Path) -> Result<(), StateError> {
+    kijabi_rocksdb_log::find_damage(state)
+        .map_or(Ok(()), |file| Err(StateError(format!("{} is corrupt", file.display()))))
+}
+
 impl State {
     /// The first sign of damage that a read or a write has met.
     pub fn damage(&self) -> Option<&StateError> {
@@ -40,6 +45,7 @@ impl State {
 
     /// Reads one row of the state in `path`, and changes no file.
     pub(crate) fn peek(path: &Path, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        check_logs(path)?;
         let families = [DEFAULT_COLUMN_FAMILY_NAME, table.name()];
         let db = DB::open_cf_for_read_only(&database_options(), path, families, false);
         let db = db.map_err(failed)?;

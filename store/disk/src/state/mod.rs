@@ -86,6 +86,7 @@ impl State {
     }
 
     fn open_as(path: &Path, read_only: bool) -> Result<Self, StateError> {
+        damage::check_logs(path)?;
         let options = database_options();
         let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
         let families = FAMILIES

@@ -119,3 +119,28 @@ fn a_state_can_be_opened_again_once_its_last_owner_has_let_go() {
         State::open(folder.path()).unwrap();
     });
 }
+
+/// RocksDB alone never returns from some of these.
+#[test]
+fn a_state_opens_or_is_called_damaged_whichever_bit_of_its_manifest_flips() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open(folder.path()).unwrap();
+    state.write(&batch(&[("a", "1")])).unwrap();
+    state.flush().unwrap();
+    drop(state);
+    let name = std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
+    let path = folder.path().join(name.trim_end());
+    let whole = std::fs::read(&path).unwrap();
+    let mut damaged = 0;
+    // The third bit turns the type of a whole record into that of a recycled one.
+    for (at, bit) in (0..whole.len()).flat_map(|at| [(at, 4), (at, 1 << (at % 8))]) {
+        let mut flipped = whole.clone();
+        flipped[at] ^= bit;
+        std::fs::write(&path, flipped).unwrap();
+        if let Err(error) = State::open_read_only(folder.path()) {
+            assert!(is_damage(&error), "byte {at}: {error}");
+            damaged += 1;
+        }
+    }
+    assert!(damaged > whole.len(), "{damaged} of {}", 2 * whole.len());
+}
