@@ -67,6 +67,8 @@ pub(crate) struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
     by_key: BTreeMap<Arc<[u8]>, LeaseId>,
     by_deadline: BTreeSet<(i64, LeaseId)>,
+    /// Those that were granted since the last stamp.
+    unstamped: BTreeSet<LeaseId>,
 }
 
 impl Leases {
@@ -97,8 +99,8 @@ impl Leases {
             return Err(error);
         }
         let by_deadline = by_id.iter().map(|(id, lease)| (lease.deadline_ms, *id)).collect();
-        let by_key = BTreeMap::new();
-        Ok(Self { ttl_seconds_min, clock, office: None, by_id, by_key, by_deadline })
+        let (by_key, unstamped) = Default::default();
+        Ok(Self { ttl_seconds_min, clock, office: None, by_id, by_key, by_deadline, unstamped })
     }
 
     /// Whether the lease is there.
@@ -164,11 +166,24 @@ impl Leases {
         batch.put(Table::Lease, row_key(id), lease.record(id));
         self.by_deadline.insert((lease.deadline_ms, id));
         self.by_id.insert(id, lease);
+        self.unstamped.insert(id);
         Ok(ttl_seconds)
     }
 
     /// Takes how late it was for the leader when it proposed what is applied now.
+    ///
+    /// Invariant (LEASE-1): a grant has no stamp, so it was timed by this member's clock. If that
+    /// turns out to be behind, its jump must not count against the lease.
     pub(crate) fn stamp(&mut self, now_ms: u64, stamp_ms: i64, batch: &mut StateBatch) {
+        let behind_ms = stamp_ms.saturating_sub(self.clock.at(now_ms));
+        for id in std::mem::take(&mut self.unstamped) {
+            if let Some(lease) = self.by_id.get_mut(&id).filter(|_| behind_ms > 0) {
+                self.by_deadline.remove(&(lease.deadline_ms, id));
+                lease.seen_ms = lease.seen_ms.saturating_add(behind_ms);
+                lease.deadline_ms = lease.deadline_ms.saturating_add(behind_ms);
+                self.by_deadline.insert((lease.deadline_ms, id));
+            }
+        }
         if self.clock.stamp(now_ms, stamp_ms) {
             meta::put_i64(batch, meta::LEASE_TIME, self.clock.logged_ms());
         }
@@ -211,6 +226,7 @@ impl Leases {
     ) -> Result<BTreeSet<Arc<[u8]>>, Error> {
         let lease = self.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
         self.by_deadline.remove(&(lease.deadline_ms, id));
+        self.unstamped.remove(&id);
         batch.delete(Table::Lease, row_key(id));
         for key in &lease.keys {
             self.by_key.remove(key);

@@ -122,6 +122,19 @@ fn the_gain_of_a_fast_clock_shortens_no_later_lease() {
     assert_eq!(left(&right, 120_000, A), 15);
 }
 
+/// LEASE-1: a member that has just started is behind the leader by what was not yet stamped.
+#[test]
+fn a_grant_that_a_lagging_clock_has_timed_keeps_its_time() {
+    let (state, mut batch) = (MemoryState::default(), StateBatch::default());
+    let mut lagging = Leases::open(&state, 2).unwrap();
+    granted(&mut lagging, &state, 0, A, 9);
+    lagging.stamp(100, 1_500, &mut batch);
+    lagging.promote(100, 0);
+    pass(&mut lagging, &state, 100, 8_999);
+    assert_eq!(lagging.expired(8_999, 9), []);
+    assert_eq!(lagging.expired(9_000, 9), [A]);
+}
+
 /// etcd#9888: it never ended there.
 #[test]
 fn a_lease_ends_in_time_however_often_leaders_change() {
