@@ -13,13 +13,20 @@ use crate::traffic::Shared;
 
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
-/// A client of another member, and the entry of `member` in that one's list.
+/// A client of the next member that is no learner, and the entry of `member` in that one's list.
 async fn look_up(shared: &Shared, member: usize) -> Option<(Client, Option<pb::Member>)> {
-    let url = shared.cluster.read().await.peer_url(member);
-    let client = shared.connect((member + 1) % shared.endpoints.len()).await?;
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = answer(CALL_LIMIT, client.cluster().member_list(request)).await?;
-    Some((client, list.members.into_iter().find(|it| it.peer_ur_ls.contains(&url))))
+    let (url, size) = (shared.cluster.read().await.peer_url(member), shared.endpoints.len());
+    for other in member + 1..=member + size {
+        let client = shared.connect(other % size).await?;
+        let request = pb::MemberListRequest { linearizable: true };
+        let listed = tokio::time::timeout(CALL_LIMIT, client.cluster().member_list(request)).await;
+        if matches!(&listed, Ok(Err(status)) if status.message().ends_with("for learner")) {
+            continue;
+        }
+        let members = listed.ok()?.ok()?.into_inner().members;
+        return Some((client, members.into_iter().find(|it| it.peer_ur_ls.contains(&url))));
+    }
+    None
 }
 
 /// Asks for the removal of `member`, and waits at most `limit` for the answer.
