@@ -127,7 +127,13 @@ pub trait Strategy: Sync + std::fmt::Debug {
     /// (generation, phase, …). Runs before validation.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// The same for an update of the main resource: status comes from `old`, `generation` grows
+    /// Whether an object that was sent without labels gets its template's, those included that
+    /// [`Strategy::prepare_create`] adds. Labels that were sent stay as they are.
+    fn inherits_labels(&self) -> bool {
+        false
+    }
+
+    /// Prepares an update of the main resource: status comes from `old`, `generation` grows
     /// when the spec differs.
     fn prepare_update(&self, _object: &mut Value, _old: &Value) {}
 

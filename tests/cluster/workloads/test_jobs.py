@@ -186,3 +186,15 @@ def test_pods_whose_finalizer_cannot_be_removed_do_not_hold_up_the_others(api):
     api.validatingadmissionpolicybindings.create({"metadata": {"name": "frozen"}, "spec": binding})
     api.jobs.patch("wide", {"spec": {"suspend": True}})
     eventually(lambda: sum("finalizers" in pod["metadata"] for pod in api.pods.list()) == count - free)
+
+
+@pytest.mark.parametrize("verb", ["create", "apply"])
+def test_only_a_job_without_labels_gets_the_generated_ones(api, verb):
+    def labels(name, **metadata):
+        sent = job(name) | {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, **metadata}}
+        if verb == "create":
+            return api.jobs.create(sent, dryRun="All")["metadata"]["labels"]
+        return api.jobs.patch(name, sent, "apply", fieldManager="test", dryRun="All")["metadata"]["labels"]
+
+    assert labels("own", labels={"app": "own"}) == {"app": "own"}
+    assert labels("none")["job-name"] == "none"

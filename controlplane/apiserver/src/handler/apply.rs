@@ -47,7 +47,8 @@ impl Handlers {
             return Err(call.not_found());
         }
         self.authorize_create(call).await?;
-        let created = self.insert(call, options, object).await?;
+        let created =
+            self.insert(call, options, object, super::create::has_labels(&config)).await?;
         created.response(call, StatusCode::CREATED)
     }
 }

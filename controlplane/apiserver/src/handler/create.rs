@@ -30,6 +30,11 @@ const SUFFIX_LENGTH: usize = 5;
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const GENERATED_NAME_MAX: usize = 63;
 
+/// Whether an object has labels; asked before its defaults are filled in.
+pub(super) fn has_labels(object: &Value) -> bool {
+    object["metadata"]["labels"].as_object().is_some_and(|labels| !labels.is_empty())
+}
+
 impl Handlers {
     pub(super) async fn create(
         &self,
@@ -40,13 +45,14 @@ impl Handlers {
         let expected = decode::expected(&call.kind);
         let mut object = decode::read(call, body, expected, options.field_validation).await?;
         decode::match_namespace(call, &mut object)?;
+        let had_labels = has_labels(&object);
         call.kind.rules().default(&mut object);
         // Nobody becomes the manager of what the server wipes.
         for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
             objectmeta::set(&mut object, field, Value::Null);
         }
         managed::created(call, &options, &mut object);
-        let stored = self.insert(call, &options, object).await?;
+        let stored = self.insert(call, &options, object, had_labels).await?;
         stored.response(call, StatusCode::CREATED)
     }
 
@@ -63,6 +69,7 @@ impl Handlers {
         call: &Call,
         options: &WriteOptions,
         mut object: Value,
+        had_labels: bool,
     ) -> Result<Written, ApiError> {
         let given = meta(&object, "name").to_owned();
         if call.kind.custom.as_ref().is_some_and(|custom| custom.is_terminating()) {
@@ -96,7 +103,12 @@ impl Handlers {
                 objectmeta::set(&mut object, "name", name.into());
             }
             call.kind.drop_disabled_fields(&mut object, &Value::Null);
+            let keeps_labels = had_labels && call.kind.rules().inherits_labels();
+            let labels = keeps_labels.then(|| object["metadata"]["labels"].clone());
             call.kind.rules().prepare_create(&mut object);
+            if let Some(labels) = labels {
+                objectmeta::set(&mut object, "labels", labels);
+            }
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
             call.kind.rules().record_requester(&mut object, &user_info(&call.user));
             let name = meta(&object, "name").to_owned();

@@ -21,6 +21,7 @@ impl Handlers {
         let mut object = decode::read(call, body, expected, options.field_validation).await?;
         decode::match_namespace(call, &mut object)?;
         decode::match_name(call, &object)?;
+        let had_labels = super::create::has_labels(&object);
         call.kind.rules().default(&mut object);
         let rules = rules_of(call.subresource());
         let mut wish = |_: &Value| Ok(object.clone());
@@ -39,7 +40,7 @@ impl Handlers {
         }
         managed::created(call, &options, &mut object);
         self.authorize_create(call).await?;
-        let created = self.insert(call, &options, object).await?;
+        let created = self.insert(call, &options, object, had_labels).await?;
         created.response(call, StatusCode::CREATED)
     }
 }

@@ -69,6 +69,10 @@ impl Strategy for Job {
         }
     }
 
+    fn inherits_labels(&self) -> bool {
+        true
+    }
+
     fn prepare_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("status", old);
         bump_generation_for("spec", object, old);
