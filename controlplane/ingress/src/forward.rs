@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 use crate::access;
 use crate::annotations::Settings;
 use crate::backends::Backends;
-use crate::body::{self, Body, Progress};
+use crate::body::{self, Body};
 use crate::certificates::Certificates;
 use crate::failure::Failure;
 use crate::headers::{self, Host};
@@ -26,6 +26,7 @@ use crate::limits::{ANSWER_MAX, CONNECT_MAX, HOPS_MAX};
 use crate::metrics::Meter;
 use crate::path::{self, Path};
 use crate::places::Place;
+use crate::request_line::BodyWasRead;
 use crate::routes::{Found, Routes};
 use crate::site::Rule;
 use crate::upstream::{Call, Protocol, Upstream};
@@ -215,6 +216,8 @@ impl Forwarder {
         }
         let connect_timeout = settings.connect_timeout.unwrap_or(CONNECT_MAX);
         let send_timeout = settings.send_timeout.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
+        let has_body = !body.is_end_stream();
+        let (body, progress) = body::upload(body, settings.body_bytes_max);
         let call = Call {
             client: asked.from.client,
             service: &target.service,
@@ -222,12 +225,16 @@ impl Forwarder {
             protocol,
             connect_timeout,
             send_timeout,
+            read_timeout: settings.read_timeout.unwrap_or(ANSWER_MAX),
+            progress: &progress,
         };
-        let (body, progress) = body::upload(body, settings.body_bytes_max);
-        let request = Request::from_parts(parts, body);
-        let mut response = self.ask(&call, request, &progress, settings).await?;
+        let mut response = self.ask(&call, Request::from_parts(parts, body), settings).await?;
+        if has_body && progress.is_sent.load(Ordering::Relaxed) {
+            response.extensions_mut().insert(BodyWasRead);
+        }
         let upgrade = response.headers().get(header::UPGRADE).cloned();
         headers::strip(response.headers_mut());
+        headers::keep_one_length(response.headers_mut());
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response.map(|body| body::download(body, settings.read_timeout)));
         }
@@ -243,27 +250,9 @@ impl Forwarder {
         Ok(response.map(|_| body::full("")))
     }
 
-    /// Waits for the head of the response. Silence counts, not how long an upload takes.
-    async fn ask(
-        &self,
-        call: &Call<'_>,
-        request: Request<Body>,
-        progress: &Progress,
-        settings: &Settings,
-    ) -> Result<Response<Body>, Failure> {
-        let mut asking = std::pin::pin!(self.upstream.ask(call, request));
-        let answered = loop {
-            let sending =
-                settings.send_timeout.filter(|_| !progress.is_sent.load(Ordering::Relaxed));
-            let patience = sending.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
-            tokio::select! {
-                answered = asking.as_mut() => break answered,
-                () = progress.moved.notified() => {}
-                () = tokio::time::sleep(patience) => {
-                    break Err(Failure::Timeout(call.service.clone(), patience.as_secs()));
-                }
-            }
-        };
+    /// The head of the response, unless the request's body is at fault.
+    async fn ask(&self, call: &Call<'_>, request: Request<Body>, settings: &Settings) -> Answer {
+        let (answered, progress) = (self.upstream.ask(call, request).await, call.progress);
         if progress.is_too_large.load(Ordering::Relaxed) {
             return Err(Failure::TooLarge(settings.body_bytes_max.unwrap_or_default()));
         }

@@ -83,6 +83,13 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     }
 }
 
+/// HTTP/2 clients refuse a repeated length. hyper has checked that all are the same.
+pub(crate) fn keep_one_length(headers: &mut HeaderMap) {
+    if let Some(second) = headers.get_all(header::CONTENT_LENGTH).iter().nth(1).cloned() {
+        headers.insert(header::CONTENT_LENGTH, second);
+    }
+}
+
 /// HTTP/2 may split what is one header in HTTP/1.1 (RFC 9113, section 8.2.3).
 pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let all: Vec<&[u8]> =

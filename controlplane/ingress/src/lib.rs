@@ -9,6 +9,7 @@
 //! site.rs, routes.rs           one Ingress compiled; all of them as a routing table
 //! certificates.rs              the certificate for each host
 //! serve.rs, places.rs          connections of clients, and each client's share
+//! request_line.rs              request lines that only nginx would take
 //! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs
 //! backends.rs, upstream.rs     a service's port → its pods; the request to one of them
 //! status.rs, report.rs         an Ingress's addresses and events
@@ -31,6 +32,7 @@ mod metrics;
 mod path;
 mod places;
 mod report;
+mod request_line;
 mod rewrite;
 mod routes;
 mod serve;

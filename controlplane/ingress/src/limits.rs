@@ -7,7 +7,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// How long a client may take to send the head of a request, and to be silent between two.
 pub(crate) const HEADER_MAX: Duration = Duration::from_secs(60);
 /// Header fields of a message over HTTP/1.1, and their size in a request over HTTP/2.
-pub(crate) const HEADERS_MAX: usize = 256;
+pub(crate) const HEADERS_MAX: usize = 1_000;
 pub(crate) const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// How long a TLS handshake may take.
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -24,8 +24,11 @@ pub(crate) const HTTP2_IDLE_MAX: usize = 256;
 pub(crate) const HTTP2_REQUESTS_MAX: usize = 16_384;
 /// What is held of such a pod's response while the client does not read.
 pub(crate) const HTTP2_WINDOW_BYTES: u32 = 128 * 1024;
-/// Pods that are tried for one request when connections fail.
+/// Pods that are tried for one request.
 pub(crate) const TRIES_MAX: usize = 3;
+/// What is kept of a request's body to send it again, and of all of them together.
+pub(crate) const REPLAY_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REPLAY_TOTAL_BYTES_MAX: usize = 64 << 20;
 /// Requests of one HTTP/2 connection at a time.
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// How long requests may go on when the controller stops.

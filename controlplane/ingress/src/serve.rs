@@ -7,6 +7,8 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{Request, StatusCode, Version};
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -25,6 +27,7 @@ use crate::limits::{
     STREAMS_MAX,
 };
 use crate::places::Place;
+use crate::request_line::{BodyWasRead, Lenient};
 
 /// What each connection needs.
 #[derive(Clone)]
@@ -109,10 +112,19 @@ impl Server {
         builder.http2().max_header_list_size(HEADER_BYTES_MAX);
         builder.http2().keep_alive_interval(HEADER_MAX);
         let (forwarder, heard) = (self.forwarder.clone(), Heard::new());
-        let service = service_fn(|request| {
+        let (stream, head_is_next) = Lenient::new(stream);
+        let service = service_fn(|request: Request<Incoming>| {
             heard.mark();
-            let (forwarder, from) = (forwarder.clone(), from.clone());
-            async move { Ok::<_, Infallible>(forwarder.answer(request, from).await) }
+            head_is_next.set(false);
+            let (forwarder, from, next) = (forwarder.clone(), from.clone(), head_is_next.clone());
+            let (version, is_empty) = (request.version(), request.body().is_end_stream());
+            async move {
+                let response = forwarder.answer(request, from).await;
+                let is_read = is_empty || response.extensions().get::<BodyWasRead>().is_some();
+                let stays = response.status() != StatusCode::SWITCHING_PROTOCOLS;
+                next.set(version < Version::HTTP_2 && is_read && stays);
+                Ok::<_, Infallible>(response)
+            }
         });
         let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         let mut serving = std::pin::pin!(serving);

@@ -2,6 +2,7 @@
 
 mod dial;
 mod http2;
+mod replay;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -9,14 +10,16 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::{Request, Response, Uri};
 use http_body_util::BodyExt as _;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::capture_connection;
 use hyper_util::client::legacy::connect::dns::Name;
 use kijabi_client::Key;
 use kijabi_common::tasks;
@@ -25,17 +28,18 @@ use kijabi_net::tls::{self, Trust};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use self::replay::Replay;
 use crate::backends::{Backends, Endpoints};
-use crate::body::{self, Body, BoxError};
+use crate::body::{Body, BoxError, Progress};
 use crate::failure::Failure;
 use crate::limits::{HEADERS_MAX, HTTP2_REQUESTS_MAX, IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
 type Connector = HttpsConnector<dial::Dialer>;
-/// Whether a pool speaks HTTP/2, its connect timeout, which is a bounded number of seconds, and the
-/// seconds for which a backend may refuse to read.
-type PoolKey = (bool, Duration, u64);
+/// Whether a pool speaks HTTP/2, whether it keeps no connection, its connect timeout, which is a
+/// bounded number of seconds, and the seconds for which a backend may refuse to read.
+type PoolKey = (bool, bool, Duration, u64);
 
 /// How a backend is spoken to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +56,30 @@ pub(crate) struct Call<'a> {
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) send_timeout: Duration,
+    pub(crate) read_timeout: Duration,
+    pub(crate) progress: &'a Progress,
+}
+
+impl Call<'_> {
+    /// Waits for the head of the response. Silence counts, not how long an upload takes.
+    async fn patiently<T>(&self, asking: impl Future<Output = T>) -> Result<T, Unanswered> {
+        let mut asking = std::pin::pin!(asking);
+        loop {
+            let is_sent = self.progress.is_sent.load(Ordering::Relaxed);
+            let patience = if is_sent { self.read_timeout } else { self.send_timeout };
+            tokio::select! {
+                answered = asking.as_mut() => return Ok(answered),
+                () = self.progress.moved.notified() => {}
+                () = tokio::time::sleep(patience) => return Err(Unanswered::Silent(patience)),
+            }
+        }
+    }
+
+    /// Bounds the connection and its TLS handshake together.
+    async fn connecting<T>(&self, connecting: impl Future<Output = T>) -> Result<T, Unanswered> {
+        let connected = tokio::time::timeout(self.connect_timeout, connecting).await;
+        connected.map_err(|elapsed| Unanswered::Connect(elapsed.into()))
+    }
 }
 
 /// Why an endpoint gave no response.
@@ -61,6 +89,8 @@ enum Unanswered {
     /// Nothing was sent.
     Connect(BoxError),
     Exchange(BoxError),
+    /// For this long.
+    Silent(Duration),
 }
 
 #[derive(Debug)]
@@ -72,16 +102,35 @@ enum Pool {
 impl Pool {
     async fn send(
         &self,
-        request: Request<Body>,
-        client: IpAddr,
+        mut request: Request<Body>,
+        call: &Call<'_>,
     ) -> Result<Response<Body>, Unanswered> {
-        match self {
-            Self::Http2(pool) => Box::pin(pool.send(request, client)).await,
-            Self::Http1(pool) => match pool.request(request).await {
-                Ok(response) => Ok(response.map(boxed)),
-                Err(error) if error.is_connect() => Err(Unanswered::Connect(error.into())),
-                Err(error) => Err(Unanswered::Exchange(error.into())),
-            },
+        let pool = match self {
+            Self::Http1(pool) => pool,
+            Self::Http2(pool) => return Box::pin(pool.send(request, call)).await,
+        };
+        // A timeout that could end while connecting must not count yet: nothing was sent.
+        let is_short = call.read_timeout.min(call.send_timeout) <= call.connect_timeout;
+        let connection = is_short.then(|| capture_connection(&mut request));
+        let (mut asking, mut answered) = (std::pin::pin!(pool.request(request)), None);
+        if let Some(mut connection) = connection {
+            let connecting = async {
+                tokio::select! {
+                    biased;
+                    answered = asking.as_mut() => Some(answered),
+                    _ = connection.wait_for_connection_metadata() => None,
+                }
+            };
+            answered = call.connecting(connecting).await?;
+        }
+        let answered = match answered {
+            Some(answered) => answered,
+            None => call.patiently(asking).await?,
+        };
+        match answered {
+            Ok(response) => Ok(response.map(boxed)),
+            Err(error) if error.is_connect() => Err(Unanswered::Connect(error.into())),
+            Err(error) => Err(Unanswered::Exchange(error.into())),
         }
     }
 }
@@ -103,13 +152,14 @@ impl Upstream {
         Self { http2_requests, resolver: Resolver(backends), pools: Mutex::default() }
     }
 
-    fn pool(&self, call: &Call<'_>) -> Arc<Pool> {
+    fn pool(&self, call: &Call<'_>, is_fresh: bool) -> Arc<Pool> {
         let (is_http2, connect_timeout) = (call.protocol.is_http2, call.connect_timeout);
         // A connection that waits to write does not notice that its request has timed out, and would
         // hold the client's, too. So the kernel ends it a little later; rounded, to have few pools.
         let stalled = (call.send_timeout.max(connect_timeout).as_secs() + 1).next_power_of_two();
         let mut pools = self.pools.lock();
-        let pool = pools.entry((is_http2, connect_timeout, stalled)).or_insert_with(|| {
+        let key = (is_http2, is_fresh && !is_http2, connect_timeout, stalled);
+        let pool = pools.entry(key).or_insert_with(|| {
             let (resolver, stalled) = (self.resolver.clone(), Duration::from_secs(stalled));
             let tcp = dial::Dialer { resolver, connect_timeout, stalled };
             // Backends are not authenticated, as by default in ingress-nginx.
@@ -122,34 +172,48 @@ impl Upstream {
             }
             let pool = kijabi_net::http::client()
                 .http1_max_headers(HEADERS_MAX)
+                .http1_allow_spaces_after_header_name_in_responses(true)
+                .http1_allow_obsolete_multiline_headers_in_responses(true)
+                .http1_ignore_invalid_headers_in_responses(true)
                 .pool_idle_timeout(IDLE_TIME)
-                .pool_max_idle_per_host(IDLE_MAX)
+                .pool_max_idle_per_host(if is_fresh { 0 } else { IDLE_MAX })
                 .build(connector);
             Arc::new(Pool::Http1(Box::new(pool)))
         });
         pool.clone()
     }
 
-    /// Asks one endpoint after the other until one takes the connection. Nothing is sent twice.
+    /// Asks one endpoint after the other. As in nginx, only an idempotent request is sent twice.
     pub(crate) async fn ask(
         &self,
         call: &Call<'_>,
         request: Request<Body>,
     ) -> Result<Response<Body>, Failure> {
-        let pool = self.pool(call);
-        let (parts, first) = request.into_parts();
-        // Only a request without a body can be made anew.
-        let tries = if first.is_end_stream() { usize::MAX } else { 1 };
-        let mut first = Some(first);
+        let (parts, body) = request.into_parts();
+        let is_idempotent = parts.method.is_idempotent();
+        let body = Replay::new(body, is_idempotent);
         let mut failure = Failure::NotReady(call.service.clone());
-        for address in call.endpoints.addresses.iter().take(tries) {
-            let body = first.take().unwrap_or_else(|| body::full(""));
+        let mut addresses = call.endpoints.addresses.iter();
+        // A kept connection may have been closed by a backend that is well. After that, only new
+        // connections are used, and that backend is asked once more at the end.
+        let (mut is_fresh, mut again) = (false, None);
+        while let Some(address) = addresses.next().or_else(|| again.take()) {
+            let Some(body) = body.next() else { break };
             let mut request = Request::from_parts(parts.clone(), body);
             *request.uri_mut() = self.uri(call, address, &parts.uri)?;
-            match pool.send(request, call.client).await {
+            let error = match self.pool(call, is_fresh).send(request, call).await {
                 Ok(response) => return Ok(response),
-                Err(error @ Unanswered::Connect(_)) => failure = explain(call, &error),
-                Err(error) => return Err(explain(call, &error)),
+                Err(error) => error,
+            };
+            failure = explain(call, &error);
+            match error {
+                Unanswered::Connect(_) => {}
+                Unanswered::Silent(_) if is_idempotent => {}
+                Unanswered::Exchange(cause) if is_idempotent && !is_malformed(&*cause) => {
+                    again = again.or(Some(address).filter(|_| !is_fresh));
+                    is_fresh = true;
+                }
+                _ => break,
             }
         }
         Err(failure)
@@ -170,10 +234,17 @@ impl Upstream {
     }
 }
 
+/// Whether the backend did answer, but not in HTTP.
+fn is_malformed(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |it| (*it).source());
+    causes.any(|it| it.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
+}
+
 fn explain(call: &Call<'_>, error: &Unanswered) -> Failure {
     let service = call.service.clone();
     let (cause, is_connect) = match error {
         Unanswered::TooMany => return Failure::TooManyRequests,
+        Unanswered::Silent(time) => return Failure::Timeout(service, time.as_secs()),
         Unanswered::Connect(cause) => (cause, true),
         Unanswered::Exchange(cause) => (cause, false),
     };

@@ -106,6 +106,19 @@ def test_policies_count_the_ingress_as_a_pod_of_kube_system(api, kubectl):
     eventually(lambda: get(f"{ADDRESS}:{port}") == "web\n")
 
 
+def test_pods_reach_the_ingress_by_the_service_of_the_example(api, kubectl):
+    system = Kubectl(api.within("kube-system"))
+    start(api, server("web", lab.WORKERS[0]))
+    expose(api, "web")
+    kubectl(f"create ingress web --class=kijabi --rule={api.namespace}.example/*=web:80")
+    system(f"apply -f {lab.ROOT}/examples/ingress-service.yaml")
+    try:
+        request = f"timeout 3 wget -qO- --header 'Host: {api.namespace}.example' ingress.kube-system"
+        eventually(lambda: api.exec("web", request) == "web\n")
+    finally:
+        system("delete service ingress")
+
+
 def test_services_share_an_address_by_the_annotations_of_metallb():
     def create(name, key, port):
         notes = {"metallb.universe.tf/loadBalancerIPs": wanted, "metallb.universe.tf/allow-shared-ip": key}

@@ -1,5 +1,7 @@
 //! Requests through the whole controller to servers on this machine.
 
+mod faults;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;

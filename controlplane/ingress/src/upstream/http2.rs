@@ -22,7 +22,7 @@ use kijabi_net::shares::{Shares, Slot, host};
 use parking_lot::Mutex;
 use tower::Service as _;
 
-use super::{Connector, Unanswered};
+use super::{Call, Connector, Unanswered};
 use crate::body::{Body, BoxError, Polled};
 use crate::limits::{HTTP2_IDLE_MAX, HTTP2_WINDOW_BYTES, IDLE_TIME};
 
@@ -47,9 +47,9 @@ impl Pool {
     pub(super) async fn send(
         &self,
         mut request: Request<Body>,
-        client: IpAddr,
+        call: &Call<'_>,
     ) -> Result<Response<Body>, Unanswered> {
-        let slot = self.requests.take(host(client)).ok_or(Unanswered::TooMany)?;
+        let slot = self.requests.take(host(call.client)).ok_or(Unanswered::TooMany)?;
         let target = request.uri().clone();
         let address = target.authority().map_or("", Authority::as_str);
         let origin = format!("{}://{address}", target.scheme_str().unwrap_or_default());
@@ -60,16 +60,21 @@ impl Pool {
             let is_reused = kept.is_some();
             let mut connection = match kept {
                 Some((_, connection)) => connection,
-                None => self.connect(target.clone()).await.map_err(Unanswered::Connect)?,
+                None => call
+                    .connecting(self.connect(target.clone()))
+                    .await?
+                    .map_err(Unanswered::Connect)?,
             };
-            let mut error = match connection.sender.try_send_request(request).await {
-                Ok(response) => {
-                    let (connection, idle) = (Some((origin, connection)), self.idle.clone());
-                    let answer = |inner| Answer { inner, upload, connection, idle, _slot: slot };
-                    return Ok(response.map(answer).map(Body::new));
-                }
-                Err(error) => error,
-            };
+            let mut error =
+                match call.patiently(connection.sender.try_send_request(request)).await? {
+                    Ok(response) => {
+                        let (connection, idle) = (Some((origin, connection)), self.idle.clone());
+                        let answer =
+                            |inner| Answer { inner, upload, connection, idle, _slot: slot };
+                        return Ok(response.map(answer).map(Body::new));
+                    }
+                    Err(error) => error,
+                };
             // The request comes back if the backend had closed the idle connection.
             let unsent = error.take_message().filter(|_| is_reused);
             request = unsent.ok_or_else(|| Unanswered::Exchange(error.into_error().into()))?;
