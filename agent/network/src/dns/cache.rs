@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use hickory_proto::op::Message;
 
+use super::decode::decode;
 use crate::limits::{DNS_CACHED_BYTES, DNS_CACHED_MAX, DNS_CACHED_SECONDS};
 
 /// What is kept.
@@ -31,7 +32,7 @@ impl Answers {
     /// An answer that still holds, with the time it has left.
     pub(super) fn get(&self, question: &[u8], now: u64) -> Option<Message> {
         let entry = self.new.get(question).or_else(|| self.old.get(question))?;
-        let mut answer = Message::from_vec(&entry.answer).ok().filter(|_| entry.until > now)?;
+        let mut answer = decode(&entry.answer).filter(|_| entry.until > now)?;
         let age = u32::try_from(now.saturating_sub(entry.since)).unwrap_or(u32::MAX);
         let sections = [&mut answer.answers, &mut answer.authorities, &mut answer.additionals];
         for record in sections.into_iter().flatten() {

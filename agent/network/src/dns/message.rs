@@ -8,6 +8,8 @@ use hickory_proto::op::{
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinEncodable, BinEncoder};
 
+use super::decode::decode;
+
 /// The largest UDP response that common networks do not fragment.
 const UDP_BYTES: u16 = 1_232;
 
@@ -60,7 +62,7 @@ impl Request {
         {
             return Err(refuse(ResponseCode::FormErr));
         }
-        let mut message = Message::from_vec(bytes).map_err(|_| refuse(ResponseCode::FormErr))?;
+        let mut message = decode(bytes).ok_or_else(|| refuse(ResponseCode::FormErr))?;
         Ok(Self { query: message.queries.pop().ok_or(None)?, metadata, edns: message.edns })
     }
 
@@ -166,9 +168,11 @@ pub(super) mod tests {
     fn damaged_queries_are_refused_or_answered() {
         let bytes = request().forwarded().to_vec().unwrap();
         for at in 0..bytes.len() {
-            let reply = Request::read(&bytes[..at]).unwrap_err();
+            let reply = Request::read(&bytes[..at]).err().flatten();
             let code = reply.map(|it| Message::from_vec(&it).unwrap().response_code);
-            assert_eq!(code, (at >= 12).then_some(ResponseCode::FormErr), "{at}");
+            // Without its OPT record, of 11 bytes, the query is whole.
+            let is_refused = at >= 12 && at != bytes.len() - 11;
+            assert_eq!(code, is_refused.then_some(ResponseCode::FormErr), "{at}");
             for byte in 0..=u8::MAX {
                 let mut damaged = bytes.clone();
                 damaged[at] = byte;

@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! message.rs     PURE: requests and replies
+//! decode.rs      PURE: messages with odd records
 //! zone.rs        PURE: what the cluster's names mean
 //! upstream.rs    who is asked for all others
 //! forwarders.rs  PURE: stub domains
@@ -20,6 +21,7 @@
 
 mod cache;
 mod custom;
+mod decode;
 mod forwarders;
 mod message;
 mod quota;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::Answers;
 use super::custom::Custom;
+use super::decode::decode;
 use super::forwarders::Forwarders;
 use super::message::{Request, is_failure};
 
@@ -236,7 +237,7 @@ fn servers_in(resolv_conf: &str, own: Ipv4Addr) -> Vec<SocketAddr> {
 
 /// Decodes `bytes` if they are the response to `question`.
 fn response_to(question: &Message, bytes: &[u8]) -> Option<Message> {
-    Message::from_vec(bytes).ok().filter(|it| {
+    decode(bytes).filter(|it| {
         it.message_type == MessageType::Response
             && it.id == question.id
             && it.queries == question.queries
@@ -273,10 +274,14 @@ async fn by_tcp(server: SocketAddr, question: &Message) -> std::io::Result<Messa
     let asked = question.to_vec().map_err(std::io::Error::other)?;
     super::write_message(&mut stream, &asked).await?;
     stream.flush().await?;
-    let mut answer = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut answer).await?;
-    response_to(question, &answer)
-        .ok_or_else(|| std::io::Error::other("it answers another question"))
+    loop {
+        let mut answer = vec![0; usize::from(stream.read_u16().await?)];
+        stream.read_exact(&mut answer).await?;
+        if answer.starts_with(&question.id.to_be_bytes()) {
+            return response_to(question, &answer)
+                .ok_or_else(|| std::io::Error::other("it answers another question"));
+        }
+    }
 }
 
 #[cfg(test)]
