@@ -11,8 +11,8 @@ from pathlib import Path
 
 from . import lab
 
-PACKAGES = ["firewalld", "postgresql", "rsyslog", "ufw"]
-TREE = Path.home() / ".cache/kijabi/host-packages"
+PACKAGES = ["firewalld", "ipset", "postgresql", "rsyslog", "ufw"]
+TREE = Path.home() / ".cache/kijabi" / "-".join(["debian", *PACKAGES])
 
 
 def download(packages: list[str], directory: Path) -> None:

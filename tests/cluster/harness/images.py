@@ -72,7 +72,7 @@ def _call(method, url, **options):
 def push(name, files=None, **config):
     """Pushes busybox plus `files` as `name:tag` and returns that. Keywords set Cmd, User and so on."""
     repository, tag = name.split(":")
-    base = f"http://{REGISTRY}/v2/{repository if '/' in repository else 'library/' + repository}"
+    base = f"http://{REGISTRY}/v2/{repository.lstrip('/') if '/' in repository else 'library/' + repository}"
 
     blobs = {}
 

@@ -3,11 +3,11 @@
 import json
 import re
 import shlex
-from pathlib import Path
 
 import pytest
 
 from harness import Kubectl, container, debian, eventually, images, lab, pod
+from harness.charts import postgres_files
 from harness.network import expose, server, start
 from harness.own_lab import HOSTILE, PRIVATE_REGISTRY, W1, own_lab, third_party
 
@@ -34,13 +34,7 @@ exec postgres -c listen_addresses=0.0.0.0
 
 
 def push_postgres(name):
-    programs = " ".join(
-        f"/usr/lib/postgresql/*/bin/{it}" for it in ("postgres", "initdb", "pg_isready", "psql")
-    )
-    modules = "/usr/lib/postgresql/*/lib/plpgsql.so /usr/lib/postgresql/*/lib/dict_snowball.so"
-    data = " ".join(f"/usr/share/postgresql/*/{it}" for it in ("*.*", "extension/plpgsql*", "t*"))
-    files = debian.files(f"{programs} {modules} {data} /usr/share/zoneinfo/UTC")
-    directory = max(Path("/", it).parent for it in files if it.endswith("/initdb"))
+    files, directory = postgres_files("pg_isready", "psql")
     files |= {"start": POSTGRES, "etc/passwd": b"postgres:x:999:999::/tmp:/bin/sh\n"}
     images.push(name, files, Entrypoint=["/start"], Cmd=[], Env=[f"PATH={directory}:/bin"])
 
