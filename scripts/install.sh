@@ -3,7 +3,7 @@
 # It never removes a package: what conflicts with an installed one is an error.
 set -euo pipefail
 declare -A packages=(
-    [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server"
+    [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server wireguard-tools wireguard-go"
     [browser]="chromium fonts-dejavu-core"
     [monitoring]="prometheus skopeo jq"
     [figures]="iperf3 dnsperf"

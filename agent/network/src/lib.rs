@@ -31,6 +31,7 @@ pub mod routes;
 mod ruleset;
 pub mod services;
 pub mod simulated;
+pub mod wireguard;
 
 pub use error::Error;
 pub use ipnet::Ipv4Net;

@@ -110,6 +110,10 @@ impl Route {
         }
     }
 
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.kind.as_deref() == Some("unreachable")
+    }
+
     /// Whether its destinations are reached without a router.
     pub(crate) fn is_on_link(&self) -> bool {
         self.dev.is_some() && self.gateway.is_none() && self.via.is_none() && self.kind.is_none()

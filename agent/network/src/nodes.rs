@@ -19,10 +19,12 @@ use serde_json::json;
 use tokio::sync::{Notify, watch};
 
 use crate::services::Directory;
+use crate::wireguard::PublicKey;
 use crate::{Backend, ReservedPorts, cidr};
 
 /// The node's [`Backend`]. Agents that lack it route directly within a subnet and have no tunnel there.
 const BACKEND: &str = "kijabi.io/pod-network";
+const WIREGUARD_KEY: &str = "kijabi.io/wireguard-key";
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// What is read of a Node. Its images and conditions would take most of the memory.
@@ -122,6 +124,10 @@ impl SeenNode {
         Some(self.annotation(BACKEND)?.parse().unwrap_or_default())
     }
 
+    pub(crate) fn wireguard_key(&self) -> Option<PublicKey> {
+        PublicKey::parse(self.annotation(WIREGUARD_KEY)?)
+    }
+
     fn annotation(&self, name: &str) -> Option<&str> {
         self.metadata.annotations.as_ref()?.get(name).map(String::as_str)
     }
@@ -151,7 +157,19 @@ pub struct Annotations {
 impl Annotations {
     /// Keeps them on the Node until dropped.
     pub async fn publish(self, node: String, client: kube::Client, directory: Directory) {
-        let (wanted, wake) = (self.values(), Arc::new(Notify::new()));
+        self.publish_with(None, node, client, directory).await;
+    }
+
+    /// The same, with the node's WireGuard key if it has one.
+    pub async fn publish_with(
+        self,
+        key: Option<PublicKey>,
+        node: String,
+        client: kube::Client,
+        directory: Directory,
+    ) {
+        let (mut wanted, wake) = (self.values(), Arc::new(Notify::new()));
+        wanted.insert(WIREGUARD_KEY, key.map(|it| it.as_str().to_owned()));
         let waking = wake.clone();
         directory.on_node_change(move || waking.notify_one());
         let (api, key) = (kube::Api::<Node>::all(client), Key::new("", node.clone()));

@@ -20,6 +20,8 @@ pub enum Backend {
     Vxlan,
     /// By plain routes to nodes on the same subnet that also use this, else through the tunnel.
     HostGw,
+    /// Encrypted, to nodes that also use this. Others are not reached at all.
+    Wireguard,
 }
 
 impl Backend {
@@ -28,7 +30,13 @@ impl Backend {
         match self {
             Self::Vxlan => "vxlan",
             Self::HostGw => "host-gw",
+            Self::Wireguard => "wireguard",
         }
+    }
+
+    /// The UDP port of its tunnel.
+    pub(crate) fn port(self) -> u16 {
+        if self == Self::Wireguard { crate::wireguard::PORT } else { crate::routes::VXLAN_PORT }
     }
 }
 
@@ -36,8 +44,9 @@ impl std::str::FromStr for Backend {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let found = [Self::Vxlan, Self::HostGw].into_iter().find(|it| it.name() == text);
-        found.ok_or_else(|| Error::Config(format!("{text:?} is neither vxlan nor host-gw")))
+        let found =
+            [Self::Vxlan, Self::HostGw, Self::Wireguard].into_iter().find(|it| it.name() == text);
+        found.ok_or_else(|| Error::Config(format!("{text:?} is not vxlan, host-gw or wireguard")))
     }
 }
 
@@ -82,17 +91,17 @@ impl Options {
     /// The ports that Services and pods may not take. `own` are those that this machine listens on.
     pub fn reserved(&self, own: impl IntoIterator<Item = u16>) -> ReservedPorts {
         let all = CLUSTER_PORTS.into_iter().chain(self.reserved_ports.iter().copied()).chain(own);
-        ReservedPorts(all.filter(|port| *port > 0).collect())
+        ReservedPorts(all.filter(|port| *port > 0).collect(), self.backend)
     }
 }
 
 /// Ports on node addresses that always reach the node itself: these TCP ports, and the tunnel's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReservedPorts(BTreeSet<u16>);
+pub struct ReservedPorts(BTreeSet<u16>, Backend);
 
 impl ReservedPorts {
     /// Each port with its protocol as Kubernetes writes it.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, u16)> {
-        self.0.iter().map(|port| ("TCP", *port)).chain([("UDP", crate::routes::VXLAN_PORT)])
+        self.0.iter().map(|port| ("TCP", *port)).chain([("UDP", self.1.port())])
     }
 }

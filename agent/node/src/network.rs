@@ -16,7 +16,7 @@ use kijabi_network::nodes::{Annotations, count_open};
 use kijabi_network::proxy::{DnsServer, Proxy};
 use kijabi_network::routes::Routes;
 use kijabi_network::services::Directory;
-use kijabi_network::{Ipv4Net, cidr};
+use kijabi_network::{Backend, Ipv4Net, cidr, wireguard};
 use tokio::sync::watch;
 
 use crate::containerd::{self, Paths};
@@ -47,6 +47,8 @@ impl Network<'_> {
         self.spawn("network-condition", report_problems(host.clone()));
         let (standbys, dns_standbys) = watch::channel(Vec::new());
         let own = if config.owns_network() { self.pod_range(node).await? } else { None };
+        let is_encrypted = own.is_some() && config.network.backend == Backend::Wireguard;
+        let key = if is_encrypted { Some(wireguard::own_key(&names).await?) } else { None };
         if let Some(pods) = own {
             self.start_pod_network(pods, cluster, standbys).await?;
         }
@@ -70,7 +72,8 @@ impl Network<'_> {
             ingress_ports: config.ingress_ports.clone(),
         };
         let (node, client) = (config.node_name.clone(), config.client.clone());
-        self.spawn("network-annotations", annotations.publish(node, client, directory.clone()));
+        let publishing = annotations.publish_with(key, node, client, directory.clone());
+        self.spawn("network-annotations", publishing);
         let dns = self.start_dns(own);
         let proxy = Proxy {
             node: config.node_name.clone(),
@@ -133,10 +136,15 @@ impl Network<'_> {
         if bridge::configured_range(&names()).is_some_and(|before| before != pods) {
             self.leave_range().await?;
         }
-        let bridge = Bridge { names: names(), address, pods, cluster, mtu: options.mtu };
+        let mtu = match (options.mtu, options.backend) {
+            (None, Backend::Wireguard) => Some(wireguard::pod_mtu(address).await?),
+            (mtu, _) => mtu,
+        };
+        let bridge = Bridge { names: names(), address, pods, cluster, mtu };
         self.spawn("pod-bridge", bridge.run(monitor()));
         let accepted = (!options.ignore_host_firewall).then(|| cluster.unwrap_or(pods));
-        self.spawn("host-firewall", Firewall { names: names(), pods: accepted }.run(monitor()));
+        let firewall = Firewall { names: names(), pods: accepted };
+        self.spawn("host-firewall", firewall.run_for(options.backend, monitor()));
         let plugins = containerd::config::cni_folder()?;
         self.spawn("host-ports", HostPorts { names: names(), plugins, monitor: monitor() }.run());
         if let IpAddr::V4(address) = address
@@ -149,7 +157,7 @@ impl Network<'_> {
                 pods,
                 cluster,
                 backend: options.backend,
-                mtu: options.mtu,
+                mtu,
                 directory: self.directory.clone(),
                 dns_standbys,
             };

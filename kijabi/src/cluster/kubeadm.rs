@@ -34,6 +34,7 @@ const ISSUER: &str = "service-account-issuer";
 /// The key in `kubeadm-config` for what kubeadm does not have.
 const FLOATING_ADDRESS: &str = "floatingAddress";
 /// Where the cluster's DNS stands among the addresses of services.
+const BACKEND: &str = "podNetworkBackend";
 const DNS_ADDRESS: u32 = 10;
 /// How long uploaded keys stay in the cluster, as with kubeadm.
 const UPLOAD_SECONDS: u64 = 2 * 3_600;
@@ -148,6 +149,7 @@ pub(crate) async fn publish(
     let configuration = serde_saphyr::to_string(&configuration).context("the configuration")?;
     let mut data = BTreeMap::from([("ClusterConfiguration".to_owned(), configuration)]);
     data.extend(cluster.floating_address.map(|it| (FLOATING_ADDRESS.to_owned(), it.to_string())));
+    data.extend(cluster.wireguard.then(|| (BACKEND.to_owned(), "wireguard".to_owned())));
     let config = ConfigMap {
         metadata: named("kube-system", "kubeadm-config"),
         data: Some(data),
@@ -239,6 +241,7 @@ pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     Ok(Cluster {
         control_plane_endpoint: endpoint.filter(|it| shared.iter().any(|name| name == host_of(it))),
         floating_address,
+        wireguard: data.get(BACKEND).is_some_and(|it| it == "wireguard"),
         pod_network_cidr: configuration.networking.pod_subnet,
         service_cidr: configuration.networking.service_subnet,
         service_dns_domain: configuration.networking.dns_domain,
@@ -342,6 +345,7 @@ mod tests {
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         };
         let told = kubelet(&cluster).unwrap();
         assert_eq!(

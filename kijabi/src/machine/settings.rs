@@ -101,6 +101,9 @@ pub(crate) struct Cluster {
     /// An address that one control plane machine at a time answers for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) floating_address: Option<Ipv4Addr>,
+    /// Whether machines that join use WireGuard for the pod network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) wireguard: bool,
 }
 
 /// A machine's part of the control plane.
@@ -289,6 +292,7 @@ mod tests {
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         };
         Settings::new("m1".into(), IpAddr::from([192, 0, 2, 1]), cluster)
     }

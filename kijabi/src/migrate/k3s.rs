@@ -76,6 +76,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
             service_account_issuers: vec![issuer],
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         },
         names,
         address: ["advertise-address", "node-ip"]

@@ -102,6 +102,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
             service_account_issuers: api.all("service-account-issuer"),
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         },
         names,
         address: api.get("advertise-address").and_then(|address| address.parse().ok()),

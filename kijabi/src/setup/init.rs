@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
+use kijabi_network::Backend;
 use kube::{Api, Client};
 
 use super::addons;
@@ -216,6 +217,7 @@ fn first_machine(
             service_account_issuers: Vec::new(),
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         };
         (cluster, Vec::new(), None)
     };
@@ -223,6 +225,7 @@ fn first_machine(
     let more: Vec<_> = more.collect();
     plane.cert_extra_sans.extend(more);
     let mut settings = machine_settings(&machine, cluster)?;
+    settings.cluster.wireguard = settings.network.backend == Backend::Wireguard;
     if let Some(endpoint) = &args.control_plane_endpoint {
         settings.cluster.control_plane_endpoint = Some(endpoint.clone());
     }
@@ -265,6 +268,15 @@ pub(crate) fn machine_settings(
     settings.cloud = machine.plugins.cloud();
     settings.disable = machine.disabled.clone();
     settings.network = machine.network.options();
+    if settings.cluster.wireguard && settings.network.backend != Backend::Wireguard {
+        say(format_args!("[network] using WireGuard for the pod network, as the cluster does"));
+        settings.network.backend = Backend::Wireguard;
+    }
+    ensure!(
+        settings.network.backend != Backend::Wireguard
+            || (settings.cni.is_none() && settings.container_runtime_endpoint.is_none()),
+        "WireGuard needs the built-in pod network, which --cni-conf-dir and --container-runtime-endpoint replace"
+    );
     settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);
     Ok(settings)

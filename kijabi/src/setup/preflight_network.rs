@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kijabi_agent::containerd::Paths;
 use kijabi_network::preflight::{self, Overlap};
-use kijabi_network::{Names, cidr};
+use kijabi_network::{Backend, Names, cidr, wireguard};
 
 use crate::machine::layout::AGENT_FOLDER;
 use crate::machine::settings::Settings;
@@ -26,6 +26,11 @@ pub(super) fn check(settings: &Settings, data: &Path, add: &mut impl FnMut(bool,
             place(overlap)
         );
         add(false, "ServiceCIDR", text);
+    }
+    if settings.network.backend == Backend::Wireguard
+        && let Err(error) = wireguard::require_tools()
+    {
+        add(true, "WireGuard", error.to_string());
     }
     if !rustix::process::geteuid().is_root() {
         return;

@@ -98,6 +98,7 @@ def own_lab(*arguments, workers=1, network="", system="", place="/var/tmp"):
         patch.setenv("KIJABI_LAB_BOOT", servers.file("boot", boot))
         registries = _registries(servers)
         image.cache_clear()
+        servers.callback(image.cache_clear)
         try:
             lab.run(lab.ROOT / "scripts/lab.sh", "up", "--workers", str(workers), *arguments, timeout=600)
             with open("/proc/thread-self/ns/net") as before, Servers() as on_lan:

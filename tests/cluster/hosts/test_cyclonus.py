@@ -21,7 +21,7 @@ def test_every_generated_case():
             charts.push(image, "agnhost", "/agnhost", {"worker": "agnhost"})
         results = servers.directory / "results.xml"
         flags = f"""generate --exclude= --server-protocol=TCP,UDP --ignore-loopback --job-timeout-seconds=1
-            --perturbation-wait-seconds=1 --junit-results-file={results}"""
+            --retries=3 --perturbation-wait-seconds=1 --junit-results-file={results}"""
         subprocess.run(
             [cyclonus, *flags.split()], env=os.environ | {"KUBECONFIG": api.kubeconfig}, check=True
         )

@@ -15,9 +15,8 @@ use kijabi_common::tasks;
 use self::plan::Wanted;
 use crate::command::{output, require, with_input};
 use crate::nft::nft;
-use crate::routes::VXLAN_PORT;
 use crate::ruleset::{self, Hook, Table};
-use crate::{Error, Monitor, Names};
+use crate::{Backend, Error, Monitor, Names};
 
 /// The name of firewalld's table.
 const FIREWALLD: &str = "firewalld";
@@ -44,6 +43,24 @@ pub struct Firewall {
 impl Firewall {
     /// Keeps the rules until dropped.
     pub async fn run(self, monitor: Arc<Monitor>) {
+        self.run_for(Backend::default(), monitor).await;
+    }
+
+    /// The same, with the port of this backend's tunnel.
+    pub async fn run_for(self, backend: Backend, monitor: Arc<Monitor>) {
+        let Self { names, pods } = self;
+        Rules { names, pods, port: backend.port() }.keep(monitor).await;
+    }
+}
+
+struct Rules {
+    names: Names,
+    pods: Option<Ipv4Net>,
+    port: u16,
+}
+
+impl Rules {
+    async fn keep(self, monitor: Arc<Monitor>) {
         let (mut changes, mut checked) = (monitor.rules(), Vec::new());
         loop {
             changes.mark_unchanged();
@@ -93,7 +110,7 @@ impl Firewall {
             (Err(_), Some(pods)) if table.name == FIREWALLD => {
                 output("firewall-cmd", &["--zone=trusted", &format!("--add-source={pods}")])
                     .await?;
-                output("firewall-cmd", &[&format!("--add-port={VXLAN_PORT}/udp")]).await.map(drop)
+                output("firewall-cmd", &[&format!("--add-port={}/udp", self.port)]).await.map(drop)
             }
             (outcome, _) => outcome,
         }
@@ -110,7 +127,7 @@ impl Firewall {
     }
 
     fn wanted(&self, hook: Hook) -> Wanted {
-        Wanted::new(&self.names, self.pods, hook)
+        Wanted::new(&self.names, self.pods, self.port, hook)
     }
 }
 
@@ -122,5 +139,5 @@ pub(crate) fn uses_legacy(table: &str) -> bool {
 
 /// Removes the agent's rules, once it does not run any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
-    Firewall { names: names.clone(), pods: None }.apply(&mut Vec::new()).await
+    Rules { names: names.clone(), pods: None, port: 0 }.apply(&mut Vec::new()).await
 }

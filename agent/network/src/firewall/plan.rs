@@ -6,7 +6,6 @@ use ipnet::Ipv4Net;
 use sha2::{Digest as _, Sha256};
 
 use crate::Names;
-use crate::routes::VXLAN_PORT;
 use crate::ruleset::{Chain, Hook, Table};
 
 /// A rule's match, as `iptables` and as `nft` write it.
@@ -33,14 +32,14 @@ struct Seen {
 
 impl Wanted {
     /// Without a range of pods, nothing is wanted.
-    pub(super) fn new(names: &Names, pods: Option<Ipv4Net>, hook: Hook) -> Self {
+    pub(super) fn new(names: &Names, pods: Option<Ipv4Net>, port: u16, hook: Hook) -> Self {
         let from = |device: String| (format!("-i {device}"), format!("iifname \"{device}\""));
         let matches = match (pods, hook) {
             (None, _) => Vec::new(),
             (Some(_), Hook::Input) => vec![
                 from(names.bridge()),
                 from(names.tunnel()),
-                (format!("-p udp --dport {VXLAN_PORT}"), format!("udp dport {VXLAN_PORT}")),
+                (format!("-p udp --dport {port}"), format!("udp dport {port}")),
             ],
             (Some(pods), Hook::Forward) => vec![
                 (format!("-s {pods}"), format!("ip saddr {pods}")),
@@ -145,7 +144,7 @@ mod tests {
 
     fn wanted(pods: &str) -> Wanted {
         let names = Names { id: "0123abcd".to_owned(), dir: "/".into() };
-        Wanted::new(&names, pods.parse().ok(), Hook::Forward)
+        Wanted::new(&names, pods.parse().ok(), 4789, Hook::Forward)
     }
 
     /// Where the first rule is inserted, if any.

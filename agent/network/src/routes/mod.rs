@@ -1,4 +1,4 @@
-//! The way to the pods of other nodes: VXLAN (RFC 7348), or plain routes within a subnet.
+//! The way to the pods of other nodes: VXLAN (RFC 7348), plain routes within a subnet, or WireGuard.
 //!
 //! The tunnel device always exists, because the other side may choose it. Routes are recognized by
 //! their protocol number.
@@ -18,7 +18,7 @@ use crate::links::{Links, batch};
 use crate::netlink::IPV4;
 use crate::nft::{KeptTable, delete_table, nft};
 use crate::services::Directory;
-use crate::{Backend, Error, Monitor, Names};
+use crate::{Backend, Error, Monitor, Names, wireguard};
 
 /// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
 pub(crate) const PROTOCOL: &str = "75";
@@ -63,13 +63,22 @@ impl Routes {
         let nodes = Arc::new(Notify::new());
         let waking = nodes.clone();
         self.directory.on_node_change(move || waking.notify_one());
+        if self.backend == Backend::Wireguard {
+            // Pods may run before the Nodes are known. A failure is retried below.
+            let closed = plan::dead_ends(self.backend, self.cluster, &[], &Links::default());
+            let _ = batch("ip", &closed).await;
+        }
         self.directory.nodes.wait_synced().await;
         let mut guard = KeptTable::new(IPV4, &table_name(&self.names), "input");
         let (mut remotes, mut written) = (self.remotes(), Vec::new());
         let (mut are_set, mut rewrite_at) = (false, clock::now() + REWRITE_EVERY);
         loop {
             // The table comes first: the tunnel would accept packets from anybody.
-            let mut outcome = guard.ensure(plan::guard(&remotes)).await;
+            let chain = match self.backend {
+                Backend::Wireguard => plan::clear_text_guard(self.pods),
+                Backend::Vxlan | Backend::HostGw => plan::guard(&remotes),
+            };
+            let mut outcome = guard.ensure(chain).await;
             if outcome.is_ok() && !are_set {
                 outcome = self.set(&remotes, &mut written).await.map(|all| are_set = all);
             }
@@ -110,12 +119,18 @@ impl Routes {
     async fn set(&self, remotes: &[Remote], written: &mut Vec<Remote>) -> Result<bool, Error> {
         let (links, device) = (Links::read().await?, self.names.tunnel());
         let mtu = self.mtu.unwrap_or_else(|| links.pod_mtu(self.address.into()));
+        batch("ip", &plan::dead_ends(self.backend, self.cluster, remotes, &links)).await?;
+        let peers = plan::peers(self.backend, remotes, &links);
+        if self.backend == Backend::Wireguard {
+            wireguard::set(&self.names, self.pods.network(), mtu, &plan::encrypted(&peers)).await?;
+            let commands = plan::commands(&peers, &[], &Links::read().await?, &device);
+            return batch("ip", &commands.ip).await.map(|()| true);
+        }
         let tunnel = plan::tunnel(self.local(), &links, &device, mtu);
         if !tunnel.is_empty() {
             written.clear();
         }
         let tunnel = batch("ip", &tunnel).await;
-        let peers = plan::peers(self.backend, remotes, &links);
         let commands = plan::commands(&peers, written, &links, &device);
         let routed = batch("bridge", &commands.bridge).await.and(batch("ip", &commands.ip).await);
         match (tunnel, routed) {

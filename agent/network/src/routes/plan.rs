@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::{PROTOCOL, VXLAN_ID, VXLAN_PORT};
-use crate::links::{Links, address_commands};
+use crate::links::{Links, Route, address_commands};
 use crate::nodes::SeenNode;
+use crate::wireguard::{Peer, PublicKey};
 use crate::{Backend, cidr};
 
 /// Nodes that answer DNS queries in place of one.
@@ -20,6 +21,7 @@ const NOT_READY_TAINTS: [&str; 2] =
 pub(super) enum Way {
     Direct,
     Tunnel,
+    Encrypted(PublicKey),
 }
 
 /// This node, and the range that all pods are in.
@@ -37,6 +39,7 @@ pub(super) struct Remote {
     pods: Ipv4Net,
     address: Ipv4Addr,
     backend: Option<Backend>,
+    key: Option<PublicKey>,
     is_ready: bool,
 }
 
@@ -72,7 +75,13 @@ fn remote(pods: Ipv4Net, node: &SeenNode) -> Option<Remote> {
         || address.is_unspecified()
         || address.is_multicast()
         || address.is_broadcast());
-    is_host.then_some(Remote { pods, address, backend: node.backend(), is_ready })
+    is_host.then_some(Remote {
+        pods,
+        address,
+        backend: node.backend(),
+        key: node.wireguard_key(),
+        is_ready,
+    })
 }
 
 /// The first pod addresses of the nodes that answer DNS queries while this one's agent does not: the
@@ -85,17 +94,52 @@ pub(super) fn dns_standbys(own: Ipv4Net, remotes: &[Remote]) -> Vec<Ipv4Addr> {
 
 /// The way to each node. Both sides choose the same, or reverse path filtering would drop replies:
 /// direct within a subnet if both want that, or if the other is of a release that knows no choice.
+/// There is none if only one of them uses WireGuard.
 pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Remote, Way)> {
     let foreign = links.routes.iter().filter(|it| it.protocol != PROTOCOL);
     let routes: Vec<_> =
         foreign.filter_map(|it| Some((it.destination()?, it.is_on_link()))).collect();
     let way = |remote: &Remote| {
+        match (own == Backend::Wireguard, remote.backend == Some(Backend::Wireguard)) {
+            (true, true) => return remote.key.map(Way::Encrypted),
+            (false, false) => {}
+            _ => return None,
+        }
         let matching = routes.iter().filter(|(range, _)| range.contains(&remote.address));
         let is_on_link = matching.max_by_key(|it| it.0.prefix_len()).is_some_and(|it| it.1);
         let may = remote.backend.is_none_or(|it| it == Backend::HostGw && own == Backend::HostGw);
-        if is_on_link && may { Way::Direct } else { Way::Tunnel }
+        Some(if is_on_link && may { Way::Direct } else { Way::Tunnel })
     };
-    remotes.iter().map(|it| (*it, way(it))).collect()
+    remotes.iter().filter_map(|it| Some((*it, way(it)?))).collect()
+}
+
+pub(super) fn encrypted(peers: &[(Remote, Way)]) -> Vec<Peer> {
+    let peer = |(remote, way): &(Remote, Way)| match way {
+        Way::Encrypted(key) => Some((*key, remote.address, remote.pods)),
+        Way::Direct | Way::Tunnel => None,
+    };
+    peers.iter().filter_map(peer).collect()
+}
+
+/// The commands that keep what must be encrypted off the default route, whenever no better route
+/// exists.
+pub(super) fn dead_ends(
+    own: Backend,
+    cluster: Option<Ipv4Net>,
+    remotes: &[Remote],
+    links: &Links,
+) -> Vec<String> {
+    let is_encrypted = |it: &&Remote| [Some(own), it.backend].contains(&Some(Backend::Wireguard));
+    let wanted: BTreeSet<Ipv4Net> = match cluster.filter(|_| own == Backend::Wireguard) {
+        Some(cluster) => [cluster].into(),
+        None => remotes.iter().filter(is_encrypted).map(|it| it.pods).collect(),
+    };
+    let present = links.routes.iter().filter(|it| it.protocol == PROTOCOL && it.is_unreachable());
+    let present: BTreeSet<Ipv4Net> = present.filter_map(Route::destination).collect();
+    let command =
+        |verb, range| format!("route {verb} unreachable {range} proto {PROTOCOL} metric 9");
+    let added = wanted.difference(&present).map(|it| command("replace", it));
+    added.chain(present.difference(&wanted).map(|it| command("del", it))).collect()
 }
 
 /// The tunnel's hardware address at a node: it follows from the node's address, so that nobody has
@@ -140,6 +184,17 @@ pub(super) fn guard(remotes: &[Remote]) -> String {
     )
 }
 
+/// With WireGuard, the chain that lets nothing from other machines reach a pod's address in clear
+/// text. It comes before any address is translated.
+pub(super) fn clear_text_guard(pods: Ipv4Net) -> String {
+    format!(
+        "chain input {{\n\
+           type filter hook prerouting priority -300; policy accept;\n\
+           ip daddr {pods} iifname != \"kj*\" iifname != \"lo\" drop\n\
+         }}\n"
+    )
+}
+
 /// Input for `bridge -batch` and `ip -batch`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Commands {
@@ -154,11 +209,17 @@ pub(super) fn commands(
     links: &Links,
     tunnel: &str,
 ) -> Commands {
-    let own = links.routes.iter().filter(|it| it.protocol == PROTOCOL);
+    let own = links.routes.iter().filter(|it| it.protocol == PROTOCOL && !it.is_unreachable());
     let mut present: BTreeMap<_, _> =
         own.filter_map(|it| Some((it.destination()?, it.gateway))).collect();
     let mut commands = Commands::default();
     for (Remote { pods, address, .. }, way) in peers {
+        if let Way::Encrypted(_) = way {
+            if present.remove(pods) != Some(None) {
+                commands.ip.push(format!("route replace {pods} dev {tunnel} proto {PROTOCOL}"));
+            }
+            continue;
+        }
         let gateway = if *way == Way::Direct { *address } else { pods.network() };
         let is_routed = present.remove(pods) == Some(Some(gateway));
         let before = written.binary_search_by_key(pods, |it| it.pods).map(|at| written[at].address);
@@ -266,7 +327,27 @@ mod tests {
 
     fn peer(address: &str, backend: Option<Backend>) -> Remote {
         let (pods, address) = ("172.16.1.0/24".parse().unwrap(), address.parse().unwrap());
-        Remote { pods, address, backend, is_ready: true }
+        Remote { pods, address, backend, key: None, is_ready: true }
+    }
+
+    #[test]
+    fn a_node_with_wireguard_and_one_without_have_no_way_to_each_other() {
+        use Backend::{Vxlan, Wireguard};
+        let key = PublicKey::parse(&format!("{}=", "A".repeat(43)));
+        let cluster = "172.16.0.0/16".parse().ok();
+        for (own, other, key, ways, closed) in [
+            (Wireguard, Some(Wireguard), key, 1, "172.16.0.0/16"),
+            (Wireguard, Some(Wireguard), None, 0, "172.16.0.0/16"),
+            (Wireguard, Some(Vxlan), key, 0, "172.16.0.0/16"),
+            (Wireguard, None, None, 0, "172.16.0.0/16"),
+            (Vxlan, Some(Wireguard), key, 0, "172.16.1.0/24"),
+            (Vxlan, Some(Vxlan), None, 1, ""),
+        ] {
+            let (remotes, links) = ([Remote { key, ..peer("192.0.2.2", other) }], Links::default());
+            assert_eq!(peers(own, &remotes, &links).len(), ways, "{own:?} {other:?}");
+            let commands = dead_ends(own, cluster, &remotes, &links).concat();
+            assert_eq!(commands.split(' ').nth(3).unwrap_or_default(), closed);
+        }
     }
 
     #[test]

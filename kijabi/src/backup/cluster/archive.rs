@@ -290,6 +290,7 @@ mod tests {
             service_account_issuers: vec!["https://issuer".into()],
             control_plane_endpoint: None,
             floating_address: None,
+            wireguard: false,
         };
         Contents {
             description: Description::new("m1", cluster, vec!["api.example.org".into()]),
