@@ -48,7 +48,7 @@ build() {
     # With partial RELRO rustc calls other crates directly; `-z now` makes the linked program full RELRO.
     [ "$arch" != amd64 ] || flags+=(-Crelro-level=partial "-Clink-arg=-Wl,-z,now")
     # GNU ld needs the C library again after libstdc++, and glibc's libm needs a small GOT.
-    [ "$arch" != arm64 ] || flags+=(-Crelocation-model=static "-Clink-arg=-Wl,--start-group,-lm,-lc,-lgcc,-lgcc_eh,--end-group")
+    [ "$arch" != arm64 ] || flags+=(-Crelocation-model=static "-Clink-arg=-Wl,-Bstatic,--start-group,-lm,-lc,-lgcc,-lgcc_eh,--end-group")
     # With --target, build scripts and macros are built without these flags.
     ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
         CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \

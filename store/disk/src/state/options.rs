@@ -22,6 +22,8 @@ pub(super) fn database_options() -> Options {
     options.set_max_log_file_size(1 << 20);
     options.set_stats_dump_period_sec(0);
     options.set_max_open_files(512);
+    // With that limit only a few files are opened at first; the default starts 15 threads a family.
+    options.set_max_file_opening_threads(1);
     options.set_paranoid_checks(true);
     options
 }
