@@ -30,6 +30,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::limits::DEMISE_PROBES_MAX;
 use crate::replication::consensus::{Network, Raft};
 use crate::replication::peer::Streams;
+use crate::replication::peer::names::Names;
 use crate::replication::peer::wire::{from_id, to_id};
 use crate::replication::route::Route;
 use crate::replication::types::{LogId, Vote};
@@ -61,6 +62,8 @@ pub(crate) struct Demise {
     route: Route,
     network: Network,
     streams: Streams,
+    /// A look-up outlasts the probe that gives it up, so probes share them.
+    names: Names,
     election_timeout: Duration,
     /// One look at a time for each member that asks, and this one.
     probes: Arc<Semaphore>,
@@ -106,6 +109,7 @@ impl Demise {
             route,
             network,
             streams,
+            names: Names::default(),
             election_timeout,
             probes,
             looks: Arc::default(),
@@ -250,7 +254,9 @@ impl Demise {
                 peer.peer_urls.clone()
             };
             // An open stream may be about to end, too: they end one after the other.
-            if self.is_unreachable(id) || (!self.streams.is_open(id) && refuses(&urls).await) {
+            if self.is_unreachable(id)
+                || (!self.streams.is_open(id) && refuses(&self.names, &urls).await)
+            {
                 return Sight::Gone;
             }
         }
@@ -263,10 +269,11 @@ fn last_log_id(raft: &Raft) -> Option<LogId> {
 }
 
 /// Whether nobody listens at any of these URLs, on machines that are there to say so.
-async fn refuses(urls: &[String]) -> bool {
+async fn refuses(names: &Names, urls: &[String]) -> bool {
     for url in urls {
         let Some((_, address)) = url.split_once("://") else { return false };
-        match tokio::time::timeout(PROBE_LIMIT, TcpStream::connect(address)).await {
+        let connecting = async { TcpStream::connect(&names.resolve(address).await?[..]).await };
+        match tokio::time::timeout(PROBE_LIMIT, connecting).await {
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
             _ => return false,
         }
@@ -282,6 +289,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_refusal_of_every_address_is_evidence() {
+        let names = Names::default();
+        let refuses = async |urls: &[String]| refuses(&names, urls).await;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = format!("http://{}", listener.local_addr().unwrap());
         let closed = format!("https://127.0.0.1:{}", kijabi_test_ports::free_port());

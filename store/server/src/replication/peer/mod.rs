@@ -10,7 +10,7 @@ pub(crate) mod client;
 pub(crate) mod connect;
 mod contact;
 pub(crate) mod forward;
-mod names;
+pub(super) mod names;
 pub(crate) mod snapshot;
 mod streams;
 pub(crate) mod tunnel;

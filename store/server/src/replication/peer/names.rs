@@ -22,7 +22,7 @@ type Found = Result<Vec<SocketAddr>, String>;
 
 /// What is known of each `host:port` that a member has had. Cloning shares.
 #[derive(Clone, Default)]
-pub(super) struct Names(Arc<Mutex<BTreeMap<String, Name>>>);
+pub(crate) struct Names(Arc<Mutex<BTreeMap<String, Name>>>);
 
 #[derive(Default)]
 struct Name {
@@ -32,7 +32,7 @@ struct Name {
 }
 
 impl Names {
-    pub(super) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
