@@ -7,8 +7,8 @@ use kijabi_common::clock;
 
 use crate::linear::Violation;
 use crate::oracle::{Conditions, Hold, Life, Sign};
-use crate::probe::{is_healthy, snapshots};
-use crate::schedule::{Disk, Step};
+use crate::probe::is_healthy;
+use crate::schedule::Step;
 use crate::traffic::Shared;
 use crate::{holder, operator};
 
@@ -164,19 +164,9 @@ impl<'a> Nemesis<'a> {
 
     async fn hold(&mut self, least_ms: u64) {
         let from = self.shared.recorder.now();
-        let (mut hold, until) =
+        let (hold, until) =
             (Hold::new(&self.conditions, from, self.shared.load.bound), from + least_ms * 1000);
         self.shared.observations.lock().clear();
-        // One that has restarted has its time for a snapshot already.
-        let mut slow = Vec::new();
-        for (at, member) in self.conditions.members.iter().enumerate() {
-            if let Disk::Slow(ms) = member.disk
-                && member.runs()
-                && member.life != Life::Restarted
-            {
-                slow.push((at, ms, snapshots(self.shared, at).await.0));
-            }
-        }
         let mut is_over = false;
         loop {
             if self.shared.recorder.now() > until && !std::mem::replace(&mut is_over, true) {
@@ -185,15 +175,6 @@ impl<'a> Nemesis<'a> {
             tokio::time::sleep(2 * INTERVAL).await;
             self.shared.cluster.write().await.reap();
             let (now, seen) = (self.shared.recorder.now(), self.shared.observations.lock().clone());
-            if !hold.check(&seen, now).is_empty() {
-                for (at, sync_ms, before) in std::mem::take(&mut slow) {
-                    let (installed, coming) = snapshots(self.shared, at).await;
-                    if installed + coming > before {
-                        hold.allow_snapshot(sync_ms);
-                        break;
-                    }
-                }
-            }
             let violations = hold.check(&seen, now);
             if !violations.is_empty() || (now > until && hold.is_met_after(&seen, until)) {
                 let mut longest = BTreeMap::new();

@@ -96,30 +96,14 @@ async fn probe(shared: &Shared, member: usize) -> bool {
 
 /// Whether `/health` says so in time.
 pub(crate) async fn is_healthy(shared: &Shared, member: usize) -> bool {
-    get(shared, member, "/health").await.is_some_and(|it| it.contains(r#""health":"true""#))
-}
-
-/// How many snapshots a member has installed, and how many it is receiving.
-pub(crate) async fn snapshots(shared: &Shared, member: usize) -> (f64, f64) {
-    let text = get(shared, member, "/metrics").await.unwrap_or_default();
-    let sum = |name: &str| {
-        let lines = text.lines().filter_map(|it| it.strip_prefix("etcd_network_snapshot_receive_"));
-        let values = lines.filter(|it| it.starts_with(name)).filter_map(|it| it.rsplit(' ').next());
-        values.filter_map(|it| it.parse::<f64>().ok()).sum()
-    };
-    (sum("success"), sum("inflights_total"))
-}
-
-async fn get(shared: &Shared, member: usize, path: &str) -> Option<String> {
     let ask = async {
         let address = shared.endpoints[member].trim_start_matches("http://");
         let mut stream = TcpStream::connect(address).await.ok()?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.ok()?;
+        let request = b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        stream.write_all(request).await.ok()?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await.ok()?;
-        Some(response)
+        Some(response.contains(r#""health":"true""#))
     };
-    timeout(HEALTH_LIMIT, ask).await.ok()?
+    timeout(HEALTH_LIMIT, ask).await == Ok(Some(true))
 }

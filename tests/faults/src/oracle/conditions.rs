@@ -54,7 +54,7 @@ pub struct Conditions {
 }
 
 impl Member {
-    pub(crate) fn runs(&self) -> bool {
+    pub(super) fn runs(&self) -> bool {
         matches!(self.life, Life::Running | Life::Restarted)
     }
 

@@ -12,8 +12,6 @@ use crate::schedule::{Disk, Names};
 
 /// The syncs that a restarted member is given to open its data and to catch up.
 const SYNCS_TO_START: u64 = 30;
-/// The syncs in a row that a running member is given for a snapshot.
-const SYNCS_TO_INSTALL: u64 = 25;
 /// The lookups in a row that members are given to connect to each other.
 const LOOKUPS_TO_CONNECT: u64 = 2;
 /// A large snapshot may take long, so it is only called hung after 30 election timeouts.
@@ -96,13 +94,6 @@ impl Hold {
         }
         let without_quorum = running.into_iter().filter(|at| !conditions.may_hear_quorum(*at));
         Self { from, demands, without_quorum: without_quorum.collect() }
-    }
-
-    /// Gives all demands the time that a snapshot takes on a disk with such syncs.
-    pub(crate) fn allow_snapshot(&mut self, sync_ms: u64) {
-        for demand in &mut self.demands {
-            demand.bound += SYNCS_TO_INSTALL * sync_ms * MILLISECOND;
-        }
     }
 
     /// The hold's beginning, and then each time at which a demand was met.
