@@ -74,10 +74,12 @@ def test_no_pod_traffic_is_in_clear_text():
         lab.on("lan", f"ip route add {web} via {lab.ADDRESSES[W1]}")
         assert not answers("lan")
 
+        from_worker = f"curl -sm2 {works.ips['client']}:{HTTP} || true"
+        eventually(lambda: lab.on(W1, from_worker) == "client\n")
         with lab.agent_down(W1, signal.SIGSTOP):
             api.nodes.delete(W1)
             eventually(lambda: key not in peers())
-            assert lab.on(W1, f"curl -sm2 {works.ips['client']}:{HTTP} || true") == ""
+            assert lab.on(W1, from_worker) == ""
 
         assert not capture.has_marker
         lab.on("lan", f"echo {MARKER} | socat -u - UDP4-SENDTO:{lab.ADDRESSES[W1]}:9")
