@@ -1,16 +1,16 @@
 """The built-in ingress in front of HTTPS and gRPC servers and slow ones, in a network namespace of its own."""
 
 import http.client
+import multiprocessing
 import socket
 import subprocess
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
-import grpc
 import pytest
 
-from harness import eventually, lab
+from harness import eventually, grpc_echo, lab
 from harness.network import endpoint_slice, expose
 from harness.private_node import empty_machine
 from harness.servers import Servers
@@ -78,52 +78,27 @@ def test_https_backend(cluster, servers):
 
 @pytest.mark.parametrize("protocol", ["GRPC", "GRPCS"])
 def test_grpc_backend(cluster, servers, protocol):
-    peers = set()
-
-    def echo(requests, context):
-        peers.add(context.peer())
-        context.set_trailing_metadata([("said", "all")])
-        for request in requests:
-            if request == b"fail":
-                context.abort(grpc.StatusCode.NOT_FOUND, "no such thing")
-            yield request.upper()
-
-    name, methods = protocol.lower(), {"Echo": grpc.stream_stream_rpc_method_handler(echo)}
+    apart = servers.enter_context(ProcessPoolExecutor(1, multiprocessing.get_context("spawn")))
+    name = protocol.lower()
     cert, key = (Path(it).read_bytes() for it in servers.certificate(f"{name}.example"))
-    server = grpc.server(ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("test.Test", methods)])
-    if protocol == "GRPCS":
-        port = server.add_secure_port(f"{BACKEND}:0", grpc.ssl_server_credentials([(key, cert)]))
-    else:
-        port = server.add_insecure_port(f"{BACKEND}:0")
-    server.start()
-    servers.callback(server.stop, 0)
+    port = apart.submit(grpc_echo.serve, BACKEND, (key, cert) if protocol == "GRPCS" else None).result()
     pair = {"tls.crt": cert.decode(), "tls.key": key.decode()}
     cluster.secrets.create({"metadata": {"name": name}, "stringData": pair})
     tls = [{"hosts": [f"{name}.example"], "secretName": name}]
     route(cluster, name, port, {"backend-protocol": protocol}, tls=tls)
 
     def converse(*requests):
-        """Sends each request only after the answer to the one before."""
-        trusted, answered = grpc.ssl_channel_credentials(Path(servers.ca).read_bytes()), threading.Semaphore()
-        options = [("grpc.default_authority", f"{name}.example"), ("grpc.enable_http_proxy", 0)]
-        with grpc.secure_channel("127.0.0.1:443", trusted, options) as channel:
-            in_turn = (it for it in requests if answered.acquire(timeout=30))
-            call, answers = channel.stream_stream("/test.Test/Echo")(in_turn, timeout=30), []
-            try:
-                for answer in call:
-                    answers.append(answer)
-                    answered.release()
-            except grpc.RpcError:
-                return answers, call.code(), call.details()
-            return answers, call.code(), dict(call.trailing_metadata())["said"]
+        ca = Path(servers.ca).read_bytes()
+        return apart.submit(grpc_echo.converse, f"{name}.example", ca, *requests).result()
 
     large = b"x" * 1_000_000
-    eventually(lambda: converse(b"a") == ([b"A"], grpc.StatusCode.OK, "all"), timeout=60)
-    assert converse(large, b"b") == ([large.upper(), b"B"], grpc.StatusCode.OK, "all")
-    assert converse(b"a", b"fail") == ([b"A"], grpc.StatusCode.NOT_FOUND, "no such thing")
-    assert converse(b"fail") == ([], grpc.StatusCode.NOT_FOUND, "no such thing")
-    peers.clear()
-    assert all(converse(b"a")[0] == [b"A"] for _ in range(10)) and len(peers) < 5
+    eventually(lambda: converse(b"a") == ([b"A"], "OK", "all"), timeout=60)
+    assert converse(large, b"b") == ([large.upper(), b"B"], "OK", "all")
+    assert converse(b"a", b"fail") == ([b"A"], "NOT_FOUND", "no such thing")
+    assert converse(b"fail") == ([], "NOT_FOUND", "no such thing")
+    apart.submit(grpc_echo.take_peers).result()
+    assert all(converse(b"a")[0] == [b"A"] for _ in range(10))
+    assert apart.submit(grpc_echo.take_peers).result() < 5
 
 
 HTTP2_SERVER = """
