@@ -31,6 +31,7 @@ pub struct Checkpoint {
 }
 
 const CURRENT: &str = "CURRENT";
+const IDENTITY: &str = "IDENTITY";
 const FIRST: &str = "state-1";
 const MEMORY: &str = "/dev/shm";
 
@@ -105,34 +106,55 @@ impl StateHome {
         Ok(path)
     }
 
-    /// Receives a state into a folder of its own, verified and durable. It is removed when
+    /// Receives a state into a folder of its own, verified and with durable tables. It is removed when
     /// dropped, and at the next start: only what is adopted stays.
     pub fn receive(&self, reader: &mut dyn io::Read) -> Result<Checkpoint, StreamError> {
         let number = kijabi_base::rng::positive_i64();
         let path = self.dir.join(format!("checkpoint-received-{number}"));
         remove(&path)?;
         let received = Checkpoint { path };
-        if let Err(error) = copy_empty_state(&received.path) {
-            tracing::debug!(%error, "cannot prepare a state in memory");
-            remove(&received.path)?;
+        // Each is closed at once: whoever adopts it opens it again.
+        match begin_in_memory(&received.path) {
+            Ok((state, lists)) => {
+                stream::fill(reader, &state)?;
+                state.flush_in_parallel()?;
+                drop(state);
+                copy_lists(lists.path(), &received.path)
+                    .map_err(|error| StateError(format!("{}: {error}", received.path.display())))?;
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot prepare a state in memory");
+                remove(&received.path)?;
+                drop(receive(reader, &received.path)?);
+            }
         }
-        // Closed at once: whoever adopts it opens it again.
-        drop(receive(reader, &received.path)?);
         Ok(received)
     }
 
     /// Opens a durable copy of a checkpoint, which can be adopted. The checkpoint stays as it is.
     pub fn stage_copy(&self, checkpoint: &Checkpoint) -> Result<State, StateError> {
         let staged = self.stage()?;
-        if link_files(&checkpoint.path, &staged).is_ok() {
-            let synced = RealVfs.sync_dir(&self.dir);
-            synced.map_err(|error| StateError(format!("{}: {error}", self.dir.display())))?;
-        } else {
+        if link_files(&checkpoint.path, &staged).is_err() {
             // This needs no hard links, but ten more syncs.
             remove(&staged)?;
             checkpoint.open()?.checkpoint(&staged)?;
+            return State::open(&staged);
         }
-        State::open(&staged)
+        // Opening it replaces the other files that came from memory with durable ones.
+        let sync = || {
+            // A checkpoint of RocksDB's own has none.
+            if let Ok(identity) = std::fs::File::open(staged.join(IDENTITY)) {
+                identity.sync_all()?;
+            }
+            RealVfs.sync_dir(&self.dir)
+        };
+        let (state, synced) = std::thread::scope(|scope| {
+            let syncing = scope.spawn(sync);
+            (State::open(&staged), syncing.join())
+        });
+        let synced = synced.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        synced.map_err(|error| StateError(format!("{}: {error}", staged.display())))?;
+        state
     }
 
     /// Makes a staged, flushed state the current one, atomically.
@@ -184,15 +206,19 @@ fn current(dir: &Path) -> io::Result<String> {
     Ok(current)
 }
 
-/// RocksDB syncs fifteen times to create a state, and half as often to open one. So an empty one is
-/// created in memory. Opening it replaces each of the copied files with a durable one.
-fn copy_empty_state(to: &Path) -> io::Result<()> {
-    let empty = tempfile::Builder::new().prefix("kijabi-").tempdir_in(MEMORY)?;
-    drop(State::open(empty.path()).map_err(io::Error::other)?);
+/// An empty state with its tables in `to` and all other files in memory. On a disk, RocksDB would sync
+/// fifteen times to create it, and a member whose quorum waits for it has time for about ten in all.
+fn begin_in_memory(to: &Path) -> io::Result<(State, tempfile::TempDir)> {
+    let lists = tempfile::Builder::new().prefix("kijabi-").tempdir_in(MEMORY)?;
     std::fs::create_dir(to)?;
-    for name in RealVfs.list(empty.path())? {
-        if name == CURRENT || name.starts_with("MANIFEST-") {
-            std::fs::write(to.join(&name), std::fs::read(empty.path().join(&name))?)?;
+    Ok((State::create_apart(lists.path(), to).map_err(io::Error::other)?, lists))
+}
+
+/// Copies the files that say which tables a closed state has.
+fn copy_lists(from: &Path, to: &Path) -> io::Result<()> {
+    for name in RealVfs.list(from)? {
+        if name == CURRENT || name == IDENTITY || name.starts_with("MANIFEST-") {
+            std::fs::write(to.join(&name), std::fs::read(from.join(&name))?)?;
         }
     }
     Ok(())

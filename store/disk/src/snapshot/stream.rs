@@ -101,9 +101,14 @@ fn framed(crc: &mut u32, chunk: &[u8]) -> Bytes {
 /// there that a restart would not remove.
 pub fn receive(reader: &mut dyn Read, path: &Path) -> Result<State, StreamError> {
     let state = State::open(path)?;
-    read(reader, &mut |batch| state.write(&batch))?;
+    fill(reader, &state)?;
     state.flush()?;
     Ok(state)
+}
+
+/// Writes a stream into an empty state, and verifies it.
+pub(super) fn fill(reader: &mut dyn Read, state: &State) -> Result<(), StreamError> {
+    read(reader, &mut |batch| state.write(&batch))
 }
 
 /// Checks a whole stream without keeping it.

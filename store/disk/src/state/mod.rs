@@ -77,25 +77,39 @@ impl std::fmt::Debug for StateView<'_> {
 impl State {
     /// Opens the state in `path`, or begins an empty one.
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        Self::open_as(path, false)
+        Self::open_as(path, &database_options(), false)
     }
 
     /// Opens a state that nobody writes to, without its lock: there may be many readers.
     pub(crate) fn open_read_only(path: &Path) -> Result<Self, StateError> {
-        Self::open_as(path, true)
+        Self::open_as(path, &database_options(), true)
     }
 
-    fn open_as(path: &Path, read_only: bool) -> Result<Self, StateError> {
+    /// Begins a state in `path` that has its tables in another directory. Its families reach the disk
+    /// one by one, so it is whole only after [`State::flush_in_parallel`].
+    pub(crate) fn create_apart(path: &Path, tables: &Path) -> Result<Self, StateError> {
+        let mut options = database_options();
+        options.set_db_paths(&[rocksdb::DBPath::new(tables, u64::MAX).map_err(failed)?]);
+        options.set_atomic_flush(false);
+        #[expect(deprecated, reason = "its successor would add three compactions for each flush")]
+        options.set_max_background_flushes(FAMILIES.len() as i32);
+        Self::open_as(path, &options, false)
+    }
+
+    fn open_as(
+        path: &Path,
+        options: &rocksdb::Options,
+        read_only: bool,
+    ) -> Result<Self, StateError> {
         damage::check_logs(path)?;
-        let options = database_options();
         let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
         let families = FAMILIES
             .into_iter()
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache)));
         let db = if read_only {
-            DB::open_cf_descriptors_read_only(&options, path, families, false)
+            DB::open_cf_descriptors_read_only(options, path, families, false)
         } else {
-            DB::open_cf_descriptors(&options, path, families)
+            DB::open_cf_descriptors(options, path, families)
         };
         let db = db.map_err(failed)?;
         let has_large = AtomicBool::new(false);
@@ -134,9 +148,18 @@ impl State {
 
     /// Makes everything written so far durable.
     pub fn flush(&self) -> Result<(), StateError> {
+        self.start_flush(true)
+    }
+
+    /// The same for a state of [`State::create_apart`], in the time of one family's flush.
+    pub(crate) fn flush_in_parallel(&self) -> Result<(), StateError> {
+        self.start_flush(false).and_then(|()| self.flush())
+    }
+
+    fn start_flush(&self, waits: bool) -> Result<(), StateError> {
         let families: Vec<&ColumnFamily> = self.families().collect();
         let mut options = rocksdb::FlushOptions::default();
-        options.set_wait(true);
+        options.set_wait(waits);
         self.db.flush_cfs_opt(&families, &options).map_err(|error| self.failed(error))
     }
 

@@ -373,13 +373,15 @@ impl RaftStateMachine<TypeConfig> for Applier {
         // Closing the old state would flush it afterwards. Its data is replaced, so this may fail.
         let old = self.state();
         let flushing = kijabi_base::tasks::blocking(move || drop(old.flush()));
-        let (opened, _) = tokio::join!(self.opened(&snapshot), flushing);
-        let (state, machine) = opened?;
-        if Self::meta(&state)?.last_log_id != meta.last_log_id {
-            let what = "the snapshot's state is not at the log id it is said to be at";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-        }
-        self.put_in_place(state, machine, meta).await?;
+        let replacing = async {
+            let (state, machine) = self.opened(&snapshot).await?;
+            if Self::meta(&state)?.last_log_id != meta.last_log_id {
+                let what = "the snapshot's state is not at the log id it is said to be at";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+            }
+            self.put_in_place(state, machine, meta).await
+        };
+        tokio::join!(replacing, flushing).0?;
         lines::snapshot_applies(current, incoming, true);
         *self.0.snapshot.lock() = Some((meta.clone(), snapshot));
         Ok(())

@@ -83,7 +83,7 @@ impl Incoming {
         part.len() <= SNAPSHOT_PART_BYTES_MAX && self.parts.send(part).await.is_ok()
     }
 
-    /// The whole snapshot, verified and durable; or why it is none.
+    /// The whole snapshot, verified; or why it is none.
     pub(crate) async fn end(self) -> io::Result<Arc<Checkpoint>> {
         drop(self.parts);
         self.done.await.map_err(io::Error::other)?
